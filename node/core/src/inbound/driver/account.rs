@@ -24,17 +24,17 @@ impl Driver<'_> {
         };
         let checked =
             shared.authenticator.ask_directory(self.source, shared.options.directories.log_in(&view, attempt)).await;
-        let checked = checked.unwrap_or_else(|| Err(AccountRefusal::Unavailable(BUSY.to_owned())));
-        if let Ok((directory, _)) = view.state.directory_of(&user) {
+        // A client that guesses passwords in parallel is not checked, and says nothing about the directory.
+        if let (Some(checked), Ok((directory, _))) = (&checked, view.state.directory_of(&user)) {
             let gate = Gate::Directory(&directory.value.name);
-            match &checked {
+            match checked {
                 Ok(_) => shared.options.intake.passed(gate),
                 Err(AccountRefusal::Unavailable(cause)) => shared.options.intake.refused(gate, cause),
                 Err(_) => {}
             }
         }
 
-        let cause = match checked {
+        let cause = match checked.unwrap_or_else(|| Err(AccountRefusal::Unavailable(BUSY.to_owned()))) {
             Ok(login) => {
                 return match self.log_in(tls, login.account.user.clone(), None, Some(login)) {
                     Ok(_) => AuthOutcome::Accepted,

@@ -82,8 +82,9 @@ impl Driver<'_> {
                 cause: if cause.is_empty() { self.fault_cause(text, fault) } else { cause },
                 ..self.refusal(kind)
             };
-            if is_unchecked || is(text, reply::insufficient_system_resources()) || is(text, reply::not_made_redundant())
-            {
+            let for_our_reasons =
+                [reply::insufficient_system_resources(), reply::not_made_redundant(), reply::alias_error()];
+            if is_unchecked || for_our_reasons.into_iter().any(|known| is(text, known)) {
                 self.shared.options.intake.refused(Gate::Connector(&refusal.connector), &refusal.cause);
             }
             self.shared.options.refusals.record(refusal);

@@ -20,13 +20,13 @@ const RECENT: u32 = 20;
 const FAILURES_TOLD_MS: i64 = 3_600_000;
 /// New messages in a row that a smart host may defer for their mailboxes, while it still counts as working.
 const BUSY_MAILBOXES_MAX: u32 = 4;
-/// The same for addresses that do not exist, on a route by MX.
+/// The same for failures on a route by MX. Servers refuse an address that does not exist with many codes, or with none.
 const UNKNOWN_ADDRESSES_MAX: u32 = 10;
 /// By MX, an older message is not fresh at its first attempt here: another node may have tried it before a takeover.
 const FRESH_BY_MX_MS: i64 = 600_000;
-/// RFC 3463 §3.2 and §3.3: the subjects of enhanced status codes.
-const ADDRESS_STATUS: u16 = 1;
+/// RFC 3463 §3.3 and §3.8: the subjects of enhanced status codes.
 const MAILBOX_STATUS: u16 = 2;
+const POLICY_STATUS: u16 = 7;
 
 #[derive(Debug)]
 pub(super) struct RouteFlow {
@@ -129,7 +129,7 @@ impl RouteFlow {
     }
 
     pub(super) fn failed(&mut self, attempt: &Attempt<'_>, now_ms: i64, now: Instant) {
-        if self.is_by_mx() && attempt.has_subject(ADDRESS_STATUS) {
+        if self.is_by_mx() && !attempt.has_subject(POLICY_STATUS) {
             self.excused += 1;
             if self.excused <= UNKNOWN_ADDRESSES_MAX {
                 return;
@@ -166,8 +166,8 @@ impl RouteFlow {
             let place = self.waiting.due.iter().position(|known| known.domain == due.domain);
             let seen_at = place.and_then(|place| self.due_since.get(place)).copied().unwrap_or(now);
             // A restart must not hide for a minute that a smart host cannot be reached.
-            let unreached_ms = due.unreached_since_ms.filter(|_| !self.is_by_mx());
-            let waited_ms = unreached_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms.max(self.delivered_ms)));
+            let unreached_ms = due.unreached_since_ms.filter(|_| !self.is_by_mx() && self.delivered_ms == 0);
+            let waited_ms = unreached_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
             let waited = Duration::from_millis(u64::try_from(waited_ms).unwrap_or(0));
             (seen_at, waited)
         });
@@ -290,6 +290,10 @@ mod tests {
             let (mut flow, now) = (flow(mx), Instant::now());
             flow.take_census(None, due(Some(STARTED_MS - 300_000)), STARTED_MS, now);
             assert_eq!(due_secs(&flow, now), [expected]);
+
+            flow.delivered(STARTED_MS - 200_000);
+            flow.take_census(None, due(Some(STARTED_MS - 300_000)), STARTED_MS, now);
+            assert_eq!(due_secs(&flow, now), [0], "it may have waited for its mailbox until now");
         }
     }
 
@@ -323,7 +327,7 @@ mod tests {
 
     #[test]
     fn unknown_addresses_by_mx_count_only_in_a_long_row() {
-        for (mx, subject, expected) in [(true, 1, 2), (true, 7, 12), (false, 1, 12)] {
+        for (mx, subject, expected) in [(true, 1, 2), (true, 4, 2), (true, 7, 12), (false, 1, 12)] {
             let (mut flow, refusal, now) = (flow(mx), reply(550, subject), Instant::now());
             (0..12).for_each(|_| flow.failed(&attempt(&refusal, STARTED_MS, STARTED_MS, true), STARTED_MS, now));
             let told = flow.tell("out", STARTED_MS, now);
