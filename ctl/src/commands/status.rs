@@ -3,9 +3,9 @@
 use clap::Args;
 use posthouse_client::advice::of_status;
 use posthouse_client::parse::grouped;
-use posthouse_client::status::{copies, node_state, taking_over};
+use posthouse_client::status::{copies, front_trouble, node_state, taking_over};
 use posthouse_client::words::ago;
-use posthouse_proto::v1::{CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member};
+use posthouse_proto::v1::{self, CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member};
 
 use super::front;
 use super::shared::{local, risks};
@@ -140,12 +140,23 @@ fn evidence(reply: &ClusterStatusReply) -> Option<String> {
 }
 
 pub(super) fn warnings(page: &mut Page, reply: &ClusterStatusReply) {
-    for (index, warning) in of_status(reply).into_iter().enumerate() {
+    for (index, warning) in not_ready(reply).into_iter().chain(of_status(reply)).enumerate() {
         if index == 0 {
             page.line("");
         }
         page.warning_with_remedies(&warning);
     }
+}
+
+/// Nodes before 0.5.0 do not warn of nodes and fronts that are not ready.
+fn not_ready(reply: &ClusterStatusReply) -> Vec<v1::Warning> {
+    if !reply.verdict.is_empty() {
+        return Vec::new();
+    }
+    let nodes = reply.members.iter().filter(|member| member.reachable && !member.ready && !member.reason.is_empty());
+    let nodes = nodes.map(|Member { name, reason, .. }| format!("{name} is not ready: {reason}"));
+    let texts = nodes.chain(reply.fronts.iter().filter_map(front_trouble));
+    texts.map(|text| v1::Warning { text, ..Default::default() }).collect()
 }
 
 /// When certificates end: the first one of each kind, or with `-o wide` all of them.

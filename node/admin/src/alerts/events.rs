@@ -12,6 +12,8 @@ use crate::status::seen_disks::STOP_MAX;
 
 /// How long a warning must last before it is sent. Restarts and elections end sooner.
 const ALERT_AFTER: Duration = Duration::from_secs(60);
+/// Mail that was deferred once has waited its minute, too, and is tried again within this time.
+const FIRST_RETRY_WITHIN: Duration = Duration::from_secs(20);
 /// How long a warning must be absent before its end is sent: one look at the cluster may miss it.
 const ALERT_ENDS_AFTER: Duration = Duration::from_secs(25);
 /// Requests to one receiver in a minute.
@@ -66,7 +68,7 @@ impl Event {
             WarningKind::NodeDrained | WarningKind::FrontDrained => return None,
             WarningKind::NodeStopped => STOP_MAX,
             WarningKind::Quota | WarningKind::NoFrontReports | WarningKind::JobFails => Duration::ZERO,
-            _ => ALERT_AFTER.saturating_sub(Duration::from_secs(warning.lasted_secs)),
+            _ => ALERT_AFTER.saturating_sub(Duration::from_secs(warning.lasted_secs)).max(FIRST_RETRY_WITHIN),
         };
         let fix = match warning.kind.severity().is_mail_risk() {
             true => warning.remedies.first().and_then(|remedy| remedy.command.as_ref()).map(ToString::to_string),
@@ -191,7 +193,8 @@ mod tests {
     #[test]
     fn the_minute_of_a_counted_outcome_is_not_waited_twice() {
         let stalled = Warning::new(WarningKind::WaitsForNextHop, "x").lasted(60);
-        assert_eq!(told(OpenWarnings::new(), |_| Event::of_warning(&stalled)), [(0, EventState::Began)]);
+        assert_eq!(told(OpenWarnings::new(), |_| Event::of_warning(&stalled)), [(20, EventState::Began)]);
+        assert_eq!(told(OpenWarnings::new(), |second| Event::of_warning(&stalled).filter(|_| second < 15)), []);
     }
 
     #[test]

@@ -271,7 +271,12 @@ impl<'a> Route<'a> {
             "" => warning,
             error => warning.because(format!("the last deferral was: {}", in_a_few_words(error))),
         };
-        Some(warning.about("route", self.name).messages(messages).remedy("", command!("posthousectl queue shape")))
+        let next_hop = self.smart_hosts().first().or_else(|| Some(&last.flow.due.first()?.domain));
+        let warning = match next_hop {
+            Some(next_hop) => warning.about(NEXT_HOP, next_hop),
+            None => warning.about("route", self.name),
+        };
+        Some(warning.messages(messages).remedy("", command!("posthousectl queue shape")))
     }
 
     fn smart_hosts(&self) -> &'a [String] {
