@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use posthouse_client::words::span;
 use posthouse_policy::advice::{Warning, WarningKind, command};
+use posthouse_policy::route::AddressSpace;
 use posthouse_proto::v1;
 use posthouse_smtp::smtp::client::FailedAttempt;
 
@@ -31,6 +32,8 @@ struct Route<'a> {
     /// Empty for the messages without a route.
     name: &'a str,
     nodes: Vec<OnNode<'a>>,
+    /// How many domains it is for, if it names each of them.
+    domains: Option<usize>,
 }
 
 #[derive(Clone, Copy)]
@@ -84,7 +87,11 @@ fn routes<'a>(survey: &'a Survey<'_>, uncounted: &'a v1::RouteFlow) -> Vec<Route
             routes.entry(&trouble.route).or_default().push(OnNode { node: &member.name, trouble, flow });
         }
     }
-    routes.into_iter().map(|(name, nodes)| Route { name, nodes }).collect()
+    let domains = |name: &str| {
+        let spaces = &survey.state.routes.get(name)?.value.address_spaces;
+        spaces.iter().all(|space| matches!(space, AddressSpace::Exact(_))).then_some(spaces.len())
+    };
+    routes.into_iter().map(|(name, nodes)| Route { name, nodes, domains: domains(name) }).collect()
 }
 
 /// What could not be counted is not healthy. An older member gets only a warning, so that its upgrade can go on.
@@ -165,8 +172,9 @@ impl<'a> Route<'a> {
             secs.sort_unstable();
             secs.into_iter().nth_back(domains - 1).unwrap_or(0)
         };
+        let unreached_min = self.domains.unwrap_or(UNREACHED_DOMAINS_MIN).clamp(1, UNREACHED_DOMAINS_MIN);
         let secs = match self.is_by_mx() {
-            true => of_several(UNREACHED_DOMAINS_MIN, false).max(of_several(DEFERRING_DOMAINS_MIN, true)),
+            true => of_several(unreached_min, false).max(of_several(DEFERRING_DOMAINS_MIN, true)),
             false => of_several(1, true),
         };
         secs.min(secs_max)
