@@ -54,8 +54,8 @@ pub(in crate::queue) struct Due {
     pub(in crate::queue) domain: Arc<Domain>,
     /// By a reply of the next hop.
     pub(in crate::queue) is_deferred: bool,
-    /// When its first message was accepted, if that found no next hop.
-    pub(in crate::queue) unreached_since_ms: Option<i64>,
+    /// When its first message was accepted, if an attempt of that message has failed.
+    pub(in crate::queue) failing_since_ms: Option<i64>,
     /// For how long it is known to be due, before any census saw it.
     pub(in crate::queue) waited: Duration,
 }

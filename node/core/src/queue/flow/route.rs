@@ -74,7 +74,8 @@ impl RouteFlow {
         Self {
             route: route.cloned(),
             delivered_ms: 0,
-            fresh_from_ms: started_ms,
+            // By MX, a queue has mail for dead domains on most days.
+            fresh_from_ms: if route.is_some_and(|route| route.mx) { started_ms } else { 0 },
             excused: 0,
             failures: Failures::default(),
             error: String::new(),
@@ -121,7 +122,7 @@ impl RouteFlow {
         // A long queue has messages that came before the last delivery, and are tried after it.
         let is_fresh = match self.is_by_mx() {
             true => attempt.is_first && now_ms.saturating_sub(attempt.accepted_ms) < FRESH_BY_MX_MS,
-            false => attempt.is_first || self.delivered_ms == 0,
+            false => attempt.is_first,
         };
         if is_fresh {
             self.fresh_from_ms = self.fresh_from_ms.min(attempt.accepted_ms);
@@ -165,9 +166,9 @@ impl RouteFlow {
         let due_since = waiting.due.iter().map(|due| {
             let place = self.waiting.due.iter().position(|known| known.domain == due.domain);
             let seen_at = place.and_then(|place| self.due_since.get(place)).copied().unwrap_or(now);
-            // A restart must not hide for a minute that a smart host cannot be reached.
-            let unreached_ms = due.unreached_since_ms.filter(|_| !self.is_by_mx() && self.delivered_ms == 0);
-            let waited_ms = unreached_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
+            // A restart must not hide for a minute that a smart host takes nothing.
+            let failing_ms = due.failing_since_ms.filter(|_| !self.is_by_mx() && self.delivered_ms == 0);
+            let waited_ms = failing_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
             let waited = Duration::from_millis(u64::try_from(waited_ms).unwrap_or(0));
             (seen_at, waited)
         });
@@ -260,9 +261,9 @@ mod tests {
         Attempt { next_hop: "hub.example:25 [10.0.0.7]", reply, accepted_ms, began_ms, is_first }
     }
 
-    fn due(unreached_since_ms: Option<i64>) -> Waiting {
+    fn due(failing_since_ms: Option<i64>) -> Waiting {
         let domain = Arc::new(Domain::parse("a.example").unwrap());
-        let due = Due { domain, is_deferred: false, unreached_since_ms, waited: Duration::ZERO };
+        let due = Due { domain, is_deferred: false, failing_since_ms, waited: Duration::ZERO };
         Waiting { messages: 1, due: vec![due], ..Waiting::default() }
     }
 
@@ -295,6 +296,11 @@ mod tests {
             flow.take_census(None, due(Some(STARTED_MS - 300_000)), STARTED_MS, now);
             assert_eq!(due_secs(&flow, now), [0], "it may have waited for its mailbox until now");
         }
+    }
+
+    #[test]
+    fn a_restart_hides_no_mail_that_a_smart_host_defers() {
+        assert_eq!([flow(false).fresh_from_ms(), flow(true).fresh_from_ms()], [0, STARTED_MS]);
     }
 
     #[test]

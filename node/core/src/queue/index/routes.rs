@@ -90,7 +90,7 @@ impl QueueIndex {
             waiting.due.push(Due {
                 domain: Arc::clone(domain),
                 is_deferred: part.state == MessageState::Retry && !part.unreached,
-                unreached_since_ms: part.unreached.then(|| id.made_at_ms()),
+                failing_since_ms: (part.unreached || part.state == MessageState::Retry).then(|| id.made_at_ms()),
                 waited: Duration::ZERO,
             });
         }
