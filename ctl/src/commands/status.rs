@@ -131,12 +131,9 @@ pub(super) fn headline(page: &mut Page, reply: &ClusterStatusReply) {
 
 /// `last message accepted 3s ago, last delivery 2s ago`; nothing from a version that does not tell.
 fn evidence(reply: &ClusterStatusReply) -> Option<String> {
-    let last = |what: &str, time: &str| match time {
-        "" => format!("no {what} since the start"),
-        time => format!("last {what} {}", ago(time)),
-    };
-    let accepted = last("message accepted", &reply.last_accepted_at);
-    (!reply.verdict.is_empty()).then(|| format!("{accepted}, {}", last("delivery", &reply.last_delivered_at)))
+    let last = |time: &str| if time.is_empty() { "not known".to_owned() } else { ago(time) };
+    let (accepted, delivered) = (last(&reply.last_accepted_at), last(&reply.last_delivered_at));
+    (!reply.verdict.is_empty()).then(|| format!("last message accepted {accepted}, last delivery {delivered}"))
 }
 
 pub(super) fn warnings(page: &mut Page, reply: &ClusterStatusReply) {

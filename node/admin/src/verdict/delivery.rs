@@ -190,7 +190,7 @@ impl<'a> Route<'a> {
         };
         let with_error = affected.iter().filter(|one| !one.flow.error.is_empty());
         let error = with_error.max_by_key(|one| one.flow.error_ms).map(|one| in_a_few_words(&one.flow.error));
-        let mut cause = error.unwrap_or_else(|| "no attempt has ended".to_owned());
+        let mut cause = error.unwrap_or_else(|| "no attempt has ended; a silent next hop gets five minutes".to_owned());
         if !self.name.is_empty() {
             cause = format!("{cause}; route {}", self.name);
         }
@@ -236,7 +236,9 @@ impl<'a> Route<'a> {
         }
         // That of a redirected message is not configured.
         let Some(route) = survey.state.routes.get(self.name).map(|found| &found.value) else { return risk };
-        let risk = risk.remedy("", command!("posthousectl route show", self.name));
+        let risk = risk
+            .remedy("", command!("posthousectl route show", self.name))
+            .remedy("with one of its recipients", command!("posthousectl route test ADDRESS --connect"));
         let option = match &route.auth {
             None => return risk,
             Some(auth) if auth.oauth.is_some() => "--oauth-secret-file",
