@@ -15,7 +15,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use posthouse_policy::advice::{Severity, Warning};
+use posthouse_policy::advice::{Severity, Warning, WarningKind};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 
@@ -28,6 +28,9 @@ use crate::{alerts, cluster};
 
 /// Without a delivery in this time, mail is not called flowing.
 const FLOWING_MS: i64 = 15 * 60_000;
+
+/// Another node has the messages of a stopped node within this time.
+const TAKEOVER_MS: i64 = 20_000;
 
 /// What [`judge`] has found.
 #[derive(Debug)]
@@ -61,7 +64,9 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     let mut of_copies = Findings::new(context, &newest.state, &answers).risks(status.healthy, &stopped);
     of_copies.extend(losses::risks(context, &newest.state, &answers));
 
-    let verdict = judge(&survey, risks::of_known_causes(&survey, of_copies), now_ms());
+    let mut causes = risks::of_known_causes(&survey, of_copies);
+    causes.retain(|cause| !is_planned_takeover(&survey, &stopped, cause));
+    let verdict = judge(&survey, causes, now_ms());
     let mut warnings = readiness::warnings(&survey);
     warnings.extend(of_members);
     warnings.extend(failover::warnings(&status));
@@ -83,6 +88,14 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     }
     add_to(&mut status, &warnings);
     (status, warnings)
+}
+
+/// Whether this is about the messages of a node that has just stopped cleanly. `stopped` has the times of such stops.
+fn is_planned_takeover(survey: &Survey<'_>, stopped: &BTreeMap<u64, i64>, cause: &Warning) -> bool {
+    let member = cause.name_of("node").and_then(|name| survey.state.member_named(name));
+    let stopped_ms = member.and_then(|member| stopped.get(&member.id));
+    cause.kind == WarningKind::WaitsForNode
+        && stopped_ms.is_some_and(|at_ms| now_ms().saturating_sub(*at_ms) < TAKEOVER_MS)
 }
 
 /// The routes whose mail does not leave, each with the time of that finding. A mail risk is as new as the question.

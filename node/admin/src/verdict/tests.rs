@@ -1,7 +1,6 @@
 //! The verdict on what three members have counted. No known cause helps it here.
 #![allow(clippy::unwrap_used)]
 
-use posthouse_policy::advice::WarningKind;
 use posthouse_policy::state::ClusterState;
 
 use super::*;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::faults::disk::Disk;
 use posthouse_tests::faults::on_disk::{NODE, on_disk};
-use posthouse_tests::{Ability, Ctl, Device, NextHop, Outcome, TestCluster, binary, claims, needs, until};
+use posthouse_tests::{Ability, Ctl, Device, NextHop, Outcome, TestCluster, binary, claims, free_port, needs, until};
 use serde_json::Value;
 
 /// Shorter than the first retry interval.
@@ -62,6 +62,7 @@ fn a_night_of_three_nodes() {
     claims! {
         cluster;
         a_disk_that_hangs_is_named,
+        a_clean_stop_is_no_mail_risk,
         messages_wait_for_the_quorum,
     }
 }
@@ -77,6 +78,27 @@ fn a_disk_that_hangs_is_named(cluster: &mut TestCluster) {
     std::fs::rename(&probe, &pipe).unwrap();
     let _reader = std::fs::File::options().read(true).write(true).open(&pipe).unwrap();
     until_all_is_well(&cluster.ctl);
+}
+
+fn a_clean_stop_is_no_mail_risk(cluster: &mut TestCluster) {
+    let ctl = cluster.own_ctl(0);
+    ctl.ok(&["route", "add", "away.example", "--to", &format!("127.0.0.1:{}", free_port())]);
+    ctl.ok(&["node", "ok-to-stop", "n3", "--wait", "30s"]);
+    let outcome = Device::new("127.0.31.7", cluster.nodes[2].smtp).send("stays", "x@away.example");
+    assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
+    assert_eq!(cluster.procs[2].take().unwrap().terminate(), Some(0));
+
+    until(SOON, "the stop is only a warning", || {
+        let status = ctl.try_json(&["status"])?;
+        let risks = status["mail_risks"].as_array()?;
+        assert!(risks.iter().all(|risk| risk["kind"] != "waits_for_node"), "{status}");
+        (risks.is_empty() && status["warnings"].to_string().contains("other nodes have all its messages")).then_some(())
+    });
+    assert_eq!(run(&ctl, "status --strict").0, 1, "the next disk may not go");
+
+    cluster.restart_node(2);
+    until(SOON, "the message is deleted", || (run(&ctl, "queue delete --all --yes").0 == 0).then_some(()));
+    until_all_is_well(&ctl);
 }
 
 fn messages_wait_for_the_quorum(cluster: &mut TestCluster) {
