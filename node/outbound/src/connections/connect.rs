@@ -125,6 +125,12 @@ struct Search {
 }
 
 impl Outbound {
+    /// Lets the next attempts try each next hop, login and token request that has failed.
+    pub fn forget_failures(&self) {
+        self.health.forget();
+        self.tokens.retry_all();
+    }
+
     /// Connects to the first next hop of `route` that can be used. Routes by MX need the recipient's `mx_domain`.
     ///
     /// # Errors

@@ -61,7 +61,7 @@ impl QueueHandle {
         let retried: Vec<MessageId> = ids.iter().copied().filter(|id| index.is_retryable(*id)).collect();
         if run == Run::Real {
             // Next hops that failed a moment ago are tried as well.
-            self.outbound().health.forget();
+            self.outbound().forget_failures();
             index.retry(&retried, now_ms());
             self.shared().wake.notify_one();
         }
