@@ -39,7 +39,7 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
         }
         let risk = waiting(&member.name, messages);
         // Beside a quorum that works, the other ways would deliver messages twice or split the cluster.
-        risks.push(match survey.has_quorum() {
+        risks.push(match survey.has_quorum() || survey.absent_voters().all(|member| member.reachable) {
             true => risk.remedy("check its contact with the leader", command!("posthousectl cluster status")),
             false => with_all_ways(risk, &member.name, &silent),
         });
@@ -54,7 +54,12 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     let (alive, v1::ClusterStatusReply { voters, quorum, .. }) = (survey.answering_voters(), survey.status);
     if !survey.has_quorum() {
         let cause = format!("{alive} of {voters} voters answer, {quorum} are needed; {mail}");
-        risks.push(with_recovery(mail_risk(kind, "no quorum", cause).remedy(format!("on {silent}"), start_node())));
+        let risk = mail_risk(kind, "no quorum", cause);
+        risks.push(match survey.absent_voters().all(|member| member.reachable) {
+            // Their disks have risks of their own, with the remedies.
+            true => risk,
+            false => with_recovery(risk.remedy(format!("on {silent}"), start_node())),
+        });
     } else if !has_leader(&answers) {
         let cause = format!("{alive} of {voters} voters answer, but no leader reaches {quorum} of them; {mail}");
         let risk = mail_risk(kind, "no quorum", cause);
