@@ -1,7 +1,8 @@
 //! The verdict on what three members have counted. No known cause helps it here.
 #![allow(clippy::unwrap_used)]
 
-use posthouse_policy::state::ClusterState;
+use posthouse_policy::route::SendConnector;
+use posthouse_policy::state::{ClusterState, Versioned};
 
 use super::*;
 
@@ -37,11 +38,15 @@ fn delivering() -> v1::RouteFlow {
 }
 
 fn judged_with(facts: Vec<v1::MailFacts>, fronts: Vec<v1::Front>, causes: Vec<Warning>) -> Verdict {
+    judged_in(&ClusterState::default(), facts, fronts, causes)
+}
+
+fn judged_in(state: &ClusterState, facts: Vec<v1::MailFacts>, fronts: Vec<v1::Front>, causes: Vec<Warning>) -> Verdict {
     let members = (1..=facts.len()).map(|number| v1::Member { name: format!("n{number}"), ..Default::default() });
     let status = v1::ClusterStatusReply { members: members.collect(), fronts, healthy: true, ..Default::default() };
     let answer = |mail| Some(v1::MemberStatusReply { mail: Some(mail), queued: 1, ..Default::default() });
     let answers: Vec<_> = facts.into_iter().map(answer).collect();
-    judge(&Survey { state: &ClusterState::default(), status: &status, answers: &answers }, causes, NOW_MS)
+    judge(&Survey { state, status: &status, answers: &answers }, causes, NOW_MS)
 }
 
 fn judged(facts: Vec<v1::MailFacts>) -> Verdict {
@@ -82,6 +87,17 @@ fn a_route_by_mx_needs_several_domains() {
     }
     let with_success = judged(vec![route(due("ab", 90)), route(due("c", 90)), route(delivering())]);
     assert!(with_success.found.is_empty(), "{with_success:?}");
+}
+
+#[test]
+fn a_route_by_mx_for_one_domain_needs_only_that_domain() {
+    for (space, letters, waits) in [("a.example", "a", true), ("a.example", "A", false), ("*.a.example", "a", false)] {
+        let out = SendConnector { address_spaces: [space.parse().unwrap()].into(), ..SendConnector::new("out") };
+        let routes = Arc::new([("out".to_owned(), Versioned { revision: 1, value: Arc::new(out) })].into());
+        let state = ClusterState { routes, ..ClusterState::default() };
+        let verdict = judged_in(&state, vec![route(due(letters, 90))], Vec::new(), Vec::new());
+        assert_eq!(verdict.word == "waits", waits, "{space} {letters}");
+    }
 }
 
 #[test]
