@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use posthouse_policy::advice::{Warning, WarningKind};
+use posthouse_policy::advice::{Severity, Warning, WarningKind};
 use posthouse_policy::state::OpenWarnings;
 use posthouse_proto::v1;
 use posthouse_runtime::durable_file::{self, Access};
@@ -21,7 +21,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// By the name of the receiver.
 pub(super) type Told = BTreeMap<String, OpenWarnings>;
 
-/// A node that is cut off knows little about the others, so it tells only of mail that all members refuse.
+/// A node that is cut off knows little about the others, so it tells of refused mail only if all members answer.
 pub(super) fn events(node: &str, status: &v1::ClusterStatusReply, warnings: &[Warning]) -> Vec<Event> {
     let find = |kind| warnings.iter().find(|warning| warning.kind == kind);
     let has_failed_disk = status.members.iter().any(|member| member.name == node && member.raft_has_stopped);
@@ -32,7 +32,8 @@ pub(super) fn events(node: &str, status: &v1::ClusterStatusReply, warnings: &[Wa
 
     let text = format!("{node} has no leader: it cannot reach a majority of the voters");
     let no_leader = Event::began(format!("{NO_LEADER}:{node}"), &text, "posthousectl status".to_owned());
-    let refused = find(WarningKind::NoNode).filter(|_| status.members.iter().all(|member| member.reachable));
+    let refused = warnings.iter().find(|warning| warning.kind.severity() == Severity::Refused);
+    let refused = refused.filter(|_| status.members.iter().all(|member| member.reachable));
     // The leader's key for the same risk has no name, so that neither alert ends the other.
     let refused = refused.and_then(|risk| Event::of_warning(&risk.clone().about("node", node)));
     refused.into_iter().chain([no_leader]).collect()
@@ -77,6 +78,8 @@ mod tests {
         let stopped = [WarningKind::NoNode, WarningKind::NoQuorum];
         assert_eq!(keys(true, false, &stopped), ["no_node:n1", "no_leader:n1"]);
         assert_eq!(keys(false, true, &stopped), ["no_leader:n1"], "the other nodes may accept mail");
+        let by_outcome = [WarningKind::Refusing, WarningKind::NoQuorum];
+        assert_eq!(keys(true, false, &by_outcome), ["refusing:n1", "no_leader:n1"]);
         assert_eq!(keys(true, false, &[WarningKind::Disk]), [""; 0]);
     }
 }
