@@ -589,13 +589,11 @@ pub(crate) const STORIES: &[Story] = &[
     },
     Story {
         name: "mail flows, and then the next hop is down",
-        nodes: &[1, 3],
         steps: &[(70, HopIsDown, Hero, 95), (71, Burst, Hero, 0)],
         ..ANY
     },
     Story {
         name: "the next hop defers everything",
-        nodes: &[1, 3],
         steps: &[(5, HopDefers, Hero, 95), (6, Burst, Hero, 0), (8, Burst, Hero, 0)],
         ..ANY
     },
