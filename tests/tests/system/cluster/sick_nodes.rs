@@ -330,11 +330,13 @@ fn one_way_network_cuts_are_noticed() {
         cut(true);
         let mut took = Duration::ZERO;
         until(Duration::from_secs(10), &format!("{kind}: no new connection meets it"), || {
+            // Visitors also miss a node that has one session more than the others, so the front must name the reason.
+            let is_out = line(&cluster, sick).contains("no leader");
             let is_met = meets();
             if is_met {
                 took = ran_since(began);
             }
-            (!is_met).then_some(())
+            (is_out && !is_met).then_some(())
         });
         println!("SICK {kind}: met last after {} ms (bound {} ms)", took.as_millis(), bound.as_millis());
         assert!(took <= bound, "{kind}: {took:?}");
