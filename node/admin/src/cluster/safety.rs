@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use posthouse_client::advice::warning_out;
 use posthouse_policy::advice::Warning;
 use posthouse_policy::shadow::Obstacle;
 use posthouse_policy::state::{ClusterState, Member};
@@ -24,6 +23,14 @@ const COPIES_INTERVAL: Duration = Duration::from_millis(200);
 /// Time for counting its copies.
 const COUNT_MAX: Duration = Duration::from_secs(2);
 
+/// What votes and copies say about the stop of a node.
+pub(crate) struct Safety {
+    pub(crate) node: String,
+    pub(crate) obstacles: Vec<Warning>,
+    /// What a stop costs even without an obstacle.
+    pub(crate) cost: Option<Warning>,
+}
+
 /// What a node with a new disk waits for.
 pub struct Restoration {
     pub reason: String,
@@ -43,21 +50,16 @@ pub(super) async fn inquire<T>(context: &Context, judge: impl FnOnce(&Findings<'
     judge(&Findings::new(context, &view.state, &answers))
 }
 
-pub(crate) async fn check(context: &Context, request: v1::CheckNodeRequest) -> Result<v1::CheckNodeReply, Status> {
+pub(crate) async fn check(context: &Context, request: &v1::CheckNodeRequest) -> Result<Safety, Status> {
     if !context.is_removed() && !context.view().state.members.contains_key(&context.node_id) {
         return Err(reject(code::NO_CLUSTER, "this node is still joining", "it does not have the cluster's state yet"));
     }
-    let node = if request.node.is_empty() { context.node_name.clone() } else { request.node };
+    let node = if request.node.is_empty() { context.node_name.clone() } else { request.node.clone() };
     let found = context.view().state.member_named(&node).map(|member| member.id);
     let id = found.filter(|id| *id != context.node_id || !context.is_removed());
     let id = id.ok_or_else(|| not_found(code::NODE_NOT_FOUND, "node", &node))?;
     let (obstacles, cost) = context.check_node(id, request.destroy).await;
-    Ok(v1::CheckNodeReply {
-        node,
-        is_safe: obstacles.is_empty(),
-        obstacles: obstacles.iter().map(warning_out).collect(),
-        warnings: cost.iter().map(warning_out).collect(),
-    })
+    Ok(Safety { node, obstacles, cost })
 }
 
 impl Context {

@@ -3,12 +3,14 @@
 
 use std::net::IpAddr;
 
+use posthouse_client::advice::warning_out;
 use posthouse_policy::advice::{Remedy, Warning, WarningKind, command};
 use posthouse_proto::v1;
 use posthouse_runtime::hosts::{Hosts, host_and_port};
 use tonic::Status;
 
-use super::listed;
+use super::{listed, pods};
+use crate::cluster::safety::Safety;
 use crate::cluster::{self, safety};
 use crate::context::Context;
 use crate::status::risks::Survey;
@@ -27,23 +29,29 @@ enum Standby {
 
 /// The answer to `CheckNode`. What only concerns the whole machine is no obstacle for a restart of the node.
 pub(crate) async fn check(context: &Context, request: v1::CheckNodeRequest) -> Result<v1::CheckNodeReply, Status> {
-    let whole_machine = request.whole_machine;
-    let mut reply = safety::check(context, request).await?;
-    if !whole_machine {
-        return Ok(reply);
+    let Safety { node, mut obstacles, cost } = safety::check(context, &request).await?;
+    if request.whole_machine {
+        obstacles.extend(of_machine(context, &node).await);
     }
+    pods::adapt(&mut obstacles);
+    Ok(v1::CheckNodeReply {
+        node,
+        is_safe: obstacles.is_empty(),
+        obstacles: obstacles.iter().map(warning_out).collect(),
+        warnings: cost.iter().map(warning_out).collect(),
+    })
+}
 
+/// The obstacles for a stop of the machine of `node`, beyond those for the node.
+async fn of_machine(context: &Context, node: &str) -> Vec<Warning> {
     let view = context.view();
     let (status, answers, _) = cluster::survey(context, &view).await;
-    let Some(member) = status.members.iter().find(|member| member.name == reply.node) else { return Ok(reply) };
+    let Some(member) = status.members.iter().find(|member| member.name == node) else { return Vec::new() };
     let host = host_and_port(&member.address).map_or("", |(host, _)| host);
     let addresses = Hosts::system().addresses(host).await.unwrap_or_default();
 
     let survey = Survey { state: &view.state, status: &status, answers: &answers };
-    let obstacles = last_front(&status, member, &addresses).into_iter().chain(lack_of_room(&survey, member));
-    reply.obstacles.extend(obstacles.map(|obstacle| posthouse_client::advice::warning_out(&obstacle)));
-    reply.is_safe = reply.obstacles.is_empty();
-    Ok(reply)
+    last_front(&status, member, &addresses).into_iter().chain(lack_of_room(&survey, member)).collect()
 }
 
 /// Whether the virtual IP would be lost with the machine of one member.

@@ -74,9 +74,7 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     warnings.extend(failures::warnings(&view.state, &answers));
     warnings.extend(quotas::warnings(context));
     warnings.extend(quotas::held_warning(&view.state, &answers));
-    if pods::is_in_pod() {
-        warnings.iter_mut().for_each(pods::reword);
-    }
+    pods::adapt(&mut warnings);
 
     let time = |at_ms| if at_ms > 0 { rfc3339(at_ms) } else { String::new() };
     status.verdict = verdict.word.to_owned();

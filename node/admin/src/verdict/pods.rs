@@ -2,12 +2,15 @@
 
 use posthouse_policy::advice::{Remedy, Warning, command};
 
-pub(super) fn is_in_pod() -> bool {
-    std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
+/// Rewords the remedies if this node runs in a pod.
+pub(super) fn adapt(warnings: &mut [Warning]) {
+    if std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
+        warnings.iter_mut().for_each(reword);
+    }
 }
 
 /// Replaces the commands of systemd. A node of the chart has the name of its pod.
-pub(super) fn reword(warning: &mut Warning) {
+fn reword(warning: &mut Warning) {
     let pod = warning.name_of("node").unwrap_or("POD").to_owned();
     for remedy in &mut warning.remedies {
         let arguments = remedy.command.iter().flat_map(|command| command.arguments()).collect::<Vec<_>>();

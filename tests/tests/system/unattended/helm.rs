@@ -228,6 +228,8 @@ impl Kubernetes {
             ["--mount", "sh", "-c", "mount --bind \"$0\" /etc/hosts && exec \"$@\""].map(String::from).to_vec();
         args.extend([self.path("hosts").display().to_string(), "setpriv".to_owned()]);
         args.extend(AS_POD_USER.into_iter().chain(["env", "-i", "RESOLV_MULTI=on"]).map(String::from));
+        // Kubernetes sets this in every pod.
+        args.push("KUBERNETES_SERVICE_HOST=kubernetes.example".to_owned());
         // The image sets the socket.
         args.extend([format!("PATH={}", path_with_programs()), "POSTHOUSECTL_SOCKET=/nowhere".to_owned()]);
         let variable = |one: &Value| format!("{}={}", text(&one["name"]), moved(one["value"].as_str().unwrap_or(name)));
