@@ -4,7 +4,7 @@ use std::error::Error as _;
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, ValueEnum};
+use clap::{Arg, Command, ValueEnum};
 
 use crate::error::Failure;
 use crate::output::Format;
@@ -35,6 +35,11 @@ pub(crate) fn refused(error: &clap::Error, command: &Command, args: &[OsString])
         }
         let next = args.iter().skip_while(|word| *word != typed).nth(1).and_then(|word| word.to_str());
         fix = guesses::fix(command, &path, typed, next.unwrap_or_default()).unwrap_or(fix);
+    }
+    if error.kind() == ErrorKind::UnknownArgument
+        && let Some(option) = option_before(&arg, command, &path, args)
+    {
+        return Failure::usage(format!("{option} needs = before its value"), "", format!("write {option}={arg}"));
     }
     match error.kind() {
         ErrorKind::UnknownArgument if arg.starts_with('-') => {
@@ -118,10 +123,7 @@ fn path(command: &Command, args: &[OsString]) -> String {
     let mut words = args.iter().skip(1).map(|word| word.to_string_lossy());
     while let Some(word) = words.next() {
         if word.starts_with('-') {
-            let option = command.get_arguments().chain(at.get_arguments()).find(|arg| {
-                let long = arg.get_long().is_some_and(|long| word == format!("--{long}"));
-                long || arg.get_short().is_some_and(|short| word == format!("-{short}"))
-            });
+            let option = command.get_arguments().chain(at.get_arguments()).find(|arg| is_named(arg, &word));
             if option.is_some_and(|arg| arg.get_action().takes_values() && !arg.is_require_equals_set()) {
                 words.next();
             }
@@ -139,6 +141,19 @@ fn path(command: &Command, args: &[OsString]) -> String {
 fn usage_of(tree: &Command, path: &str) -> String {
     let found = path.split_whitespace().try_fold(tree, |at, name| at.find_subcommand(name));
     found.map(|found| help::usage(found, &format!("posthousectl{path}"))).unwrap_or_default()
+}
+
+/// The option that stands before `value`, if it takes a value only after `=`, as in `--wait=5s`.
+fn option_before(value: &str, tree: &Command, path: &str, args: &[OsString]) -> Option<String> {
+    let before = args.windows(2).find(|pair| pair[1] == value && !value.starts_with('-'))?[0].to_str()?;
+    let command = path.split_whitespace().try_fold(tree, |at, name| at.find_subcommand(name))?;
+    let option = command.get_arguments().find(|option| is_named(option, before))?;
+    option.is_require_equals_set().then(|| before.to_owned())
+}
+
+fn is_named(option: &Arg, word: &str) -> bool {
+    let is_long = option.get_long().is_some_and(|long| word == format!("--{long}"));
+    is_long || option.get_short().is_some_and(|short| word == format!("-{short}"))
 }
 
 /// The number that stands before a lone unit, as in `50 MB`.
@@ -179,6 +194,9 @@ mod tests {
             ("posthousectl connector lst", ["unknown command: posthousectl connector lst", "did you mean list?"]),
             ("posthousectl domain list --colour", ["unknown option --colour", "posthousectl domain list --help"]),
             ("posthousectl connector set x --max-message-size 50 MB", ["unexpected argument 'MB'", "write 50MB"]),
+            ("posthousectl route set r --test a@b.example", ["--test needs =", "write --test=a@b.example"]),
+            ("posthousectl status -w 5s", ["-w needs = before its value", "write -w=5s"]),
+            ("posthousectl status --strict 5s", ["unexpected argument '5s'", "usage: posthousectl status"]),
             ("posthousectl setup", ["unknown command: posthousectl setup", "sudo posthouse setup"]),
             ("posthousectl domain show", ["missing: DOMAIN", "usage: posthousectl domain show DOMAIN"]),
             ("posthousectl queue list --state lost", ["'lost' is not valid for --state", "ready, retry, active, held"]),
