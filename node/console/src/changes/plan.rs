@@ -57,6 +57,8 @@ pub(super) struct Plan {
     pub(super) back: String,
     /// Lines for the review's list of checks.
     pub(super) checks: Markup,
+    /// The warnings of a test of the change, which repeat the warnings of its dry run.
+    pub(super) test_warnings: Vec<String>,
     /// The first answer of the review, if it is more than that the cluster would accept the change.
     pub(super) verdict: Option<Markup>,
     /// Further parts of the review, inside its form.
@@ -112,8 +114,13 @@ impl Plan {
             return Ok(Self { connects: true, ..self });
         }
         let reply = visit.admin().test_change(visit.request(request, false)).await?.into_inner();
+        Ok(self.with_test(reply, passed))
+    }
+
+    pub(super) fn with_test(self, mut reply: v1::TestReply, passed: &str) -> Self {
+        let test_warnings = std::mem::take(&mut reply.warnings);
         let checks = maud::html! { (tested::checks(&reply)) (self.checks) };
-        Ok(Self { verdict: Some(tested::verdict(&reply, passed)), checks, ..self })
+        Self { verdict: Some(tested::verdict(&reply, passed)), checks, test_warnings, ..self }
     }
 
     pub(super) fn new(title: String, done: String, command: Command, call: Call, back: impl Into<String>) -> Self {
@@ -124,6 +131,7 @@ impl Plan {
             call,
             back: back.into(),
             checks: Markup::default(),
+            test_warnings: Vec::new(),
             verdict: None,
             details: Markup::default(),
             first_command: None,

@@ -21,7 +21,6 @@ use crate::ui::forms::{
 };
 use crate::ui::next_hop::{HOSTS_HINT, TLS, destination};
 use crate::ui::parts::{answer, check};
-use crate::ui::tested;
 use crate::ui::text::sentence;
 use crate::visit::Visit;
 
@@ -63,15 +62,15 @@ async fn tested_plan(
     }
 
     let test = v1::TestChangeRequest { route: Some(request), domain: visit.params.owned("try"), ..Default::default() };
-    let (verdict, checks) = match visit.admin().test_change(visit.request(test, false)).await.map_err(Failure::from) {
-        Ok(reply) => (tested::verdict(reply.get_ref(), "Every node passed the test."), tested::checks(reply.get_ref())),
+    match visit.admin().test_change(visit.request(test, false)).await.map_err(Failure::from) {
+        Ok(reply) => Ok(plan.with_test(reply.into_inner(), "Every node passed the test.")),
         Err(failure) if failure.problem.code == UNTESTABLE => {
-            (answer(Tone::Warning, "The change is not tested.", &sentence(&failure.problem.cause)), Markup::default())
+            let verdict = answer(Tone::Warning, "The change is not tested.", &sentence(&failure.problem.cause));
+            Ok(Plan { verdict: Some(verdict), ..plan })
         }
         // The review shows why the cluster refuses the change.
-        Err(_) => return Ok(plan),
-    };
-    Ok(Plan { verdict: Some(verdict), checks, ..plan })
+        Err(_) => Ok(plan),
+    }
 }
 
 pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {

@@ -20,7 +20,7 @@ use crate::ui::command::Command;
 use crate::ui::forms::{Field, from_setup};
 use crate::ui::parts::{answer, begin, changes, check, differences, gap, guard_check, mark, problem, shape};
 use crate::ui::remedies;
-use crate::ui::text::{count, sentence, text};
+use crate::ui::text::{capital, count, sentence, text};
 use crate::visit::{Page, Visit, call};
 
 /// How long a result waits until every node uses the change, so that the next page shows it on whichever node.
@@ -219,12 +219,14 @@ fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Mar
 fn write_checks(visit: &Visit, plan: &Plan, write: &v1::WriteReply, has_done: bool) -> Markup {
     let mut warnings = of_change(write);
     warnings.retain(|warning| plan.expected.is_none_or(|kind| !is(warning, kind)));
+    let of_test = plan.test_warnings.iter().filter(|warning| !write.warnings.contains(warning));
     let when = if has_done { "From now on" } else { "From then on" };
     html! {
         @if let Some(guard) = write.guard.as_ref().filter(|guard| guard.addresses <= guard.addresses_max) { (guard_check(guard)) }
         @for gain in &write.gains {
             (check(Tone::Warning, &format!("{when}, {} may send to anyone without a login, by connector {}.", gain.range, gain.after)))
         }
+        @for warning in of_test { (check(Tone::Warning, &capital(warning))) }
         (remedies::warnings(visit, &warnings))
     }
 }

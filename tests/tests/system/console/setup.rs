@@ -172,6 +172,11 @@ fn a_stored_secret_stays_with_its_host(site: &Site) {
     edit("").has(400, &["PH-AUTH-011"]);
     edit("another").has(200, &["The test failed on n1", "connection refused", "Back to the form"]);
 
+    let unchecked =
+        [("name", "default"), ("set.tls", "required"), ("tls_ca", ""), ("secret", SECRET), ("step", "review")];
+    let review = site.admin.post("/change/edit-route", &unchecked);
+    assert_eq!(review.has(200, &["Relaying was not tried"]).all("(certificate is not checked)").len(), 1);
+
     let new_secret = [("name", "default"), ("secret", "mistyped"), ("step", "review")];
     site.endpoint.refuse("invalid_client", "Invalid client secret");
     site.admin.post("/change/route-secret", &new_secret).has(200, &["The test failed", "Invalid client secret"]);
