@@ -64,12 +64,11 @@ async fn tested_plan(
     let test = v1::TestChangeRequest { route: Some(request), domain: visit.params.owned("try"), ..Default::default() };
     match visit.admin().test_change(visit.request(test, false)).await.map_err(Failure::from) {
         Ok(reply) => Ok(plan.with_test(reply.into_inner(), "Every node passed the test.")),
-        Err(failure) if failure.problem.code == UNTESTABLE => {
-            let verdict = answer(Tone::Warning, "The change is not tested.", &sentence(&failure.problem.cause));
-            Ok(Plan { verdict: Some(verdict), ..plan })
+        Err(failure) => {
+            let v1::Problem { code, message, cause, .. } = &*failure.problem;
+            let why = if code == UNTESTABLE { cause.clone() } else { format!("{message}: {cause}") };
+            Ok(Plan { verdict: Some(answer(Tone::Warning, "The change is not tested.", &sentence(&why))), ..plan })
         }
-        // The review shows why the cluster refuses the change.
-        Err(_) => Ok(plan),
     }
 }
 

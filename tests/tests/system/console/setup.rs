@@ -177,6 +177,9 @@ fn a_stored_secret_stays_with_its_host(site: &Site) {
     let review = site.admin.post("/change/edit-route", &unchecked);
     assert_eq!(review.has(200, &["Relaying was not tried"]).all("(certificate is not checked)").len(), 1);
 
+    let mistyped = [("name", "default"), ("secret", SECRET), ("try", "a@b@partner.example"), ("step", "review")];
+    site.admin.post("/change/edit-route", &mistyped).has(200, &["The change is not tested", "a@b@partner.example"]);
+
     let new_secret = [("name", "default"), ("secret", "mistyped"), ("step", "review")];
     site.endpoint.refuse("invalid_client", "Invalid client secret");
     site.admin.post("/change/route-secret", &new_secret).has(200, &["The test failed", "Invalid client secret"]);
