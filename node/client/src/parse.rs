@@ -83,7 +83,7 @@ fn past_of(text: &str, now: Timestamp) -> Result<Timestamp, String> {
         _ => None,
     };
     if let Some(days) = days_ago {
-        let day = now.to_zoned(time_zone::get()).checked_sub(jiff::Span::new().days(days));
+        let day = now.to_zoned_datetime(time_zone::get()).checked_sub(jiff::Span::new().days(days));
         return day.and_then(|day| day.start_of_day()).map(|day| day.timestamp()).map_err(|error| error.to_string());
     }
     // A month stands for its first day.

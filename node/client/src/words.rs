@@ -25,8 +25,8 @@ pub fn clock(time: &str) -> String {
     in_zone(time).map_or_else(|| time.to_owned(), |local| local.strftime("%T%.3f").to_string())
 }
 
-fn in_zone(time: &str) -> Option<jiff::Zoned> {
-    Some(time.parse::<Timestamp>().ok().filter(|_| time.ends_with('Z'))?.to_zoned(crate::time_zone::get()))
+fn in_zone(time: &str) -> Option<jiff::ZonedDateTime> {
+    Some(time.parse::<Timestamp>().ok().filter(|_| time.ends_with('Z'))?.to_zoned_datetime(crate::time_zone::get()))
 }
 
 /// When something happened: `2m ago`; `never` without a time. A clock that is ahead of ours makes it `0s ago`.

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use posthouse_policy::route::{SendConnector, SmartHost};
 use posthouse_smtp::mail::{Domain, EnhancedCode, HopName, Reply};
 use posthouse_smtp::smtp::client::{Cause, FailedAttempt};
-use rand::Rng;
+use rand::{Rng, RngExt};
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 

@@ -115,7 +115,7 @@ pub(crate) async fn run(args: ReportArgs, console: &Console) -> Result<Exit, Fai
 /// So that the first period is whole.
 fn beginning(per: Option<Per>, end: Timestamp) -> Result<Timestamp, jiff::Error> {
     use jiff::ToSpan;
-    let last = end.checked_sub(1.millisecond())?.to_zoned(posthouse_client::time_zone::get());
+    let last = end.checked_sub(1.millisecond())?.to_zoned_datetime(posthouse_client::time_zone::get());
     let first = match per {
         Some(Per::Hour) => last.checked_sub(23.hours())?,
         Some(Per::Day) | None => last.checked_sub(29.days())?.start_of_day()?,

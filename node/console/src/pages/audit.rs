@@ -80,7 +80,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
 
 /// The links have dates, so that an address in a ticket shows the same day later.
 fn periods(visit: &Visit) -> Markup {
-    let today = jiff::Timestamp::now().to_zoned(time_zone::get()).date();
+    let today = jiff::Timestamp::now().to_zoned_datetime(time_zone::get()).date();
     let [today, yesterday] = &[today, today.yesterday().unwrap_or(today)].map(|day| day.to_string());
     let all = [["Today", today, ""], ["Yesterday", yesterday, today], ["7 days", "7d", ""], ["30 days", "", ""]];
     html! {

@@ -1,7 +1,7 @@
 //! The fields `since` and `until` of searches and reports, in the cluster's time zone.
 
 use jiff::civil::Date;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use maud::{Markup, html};
 use posthouse_client::{parse, time_zone};
 
@@ -23,8 +23,8 @@ pub(super) fn asked(visit: &Visit) -> Result<(Option<Timestamp>, Option<Timestam
     }
 }
 
-pub(super) fn zoned(time: Timestamp) -> Zoned {
-    time.to_zoned(time_zone::get())
+pub(super) fn zoned(time: Timestamp) -> ZonedDateTime {
+    time.to_zoned_datetime(time_zone::get())
 }
 
 pub(super) fn shown(time: Timestamp, format: &str) -> String {

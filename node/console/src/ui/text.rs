@@ -66,7 +66,7 @@ pub(crate) fn count(number: u64, noun: &str) -> String {
 /// `09:14` today, `Monday 16:48` within a week, and otherwise the date; `never` without a time.
 pub(crate) fn moment(time: &str) -> String {
     let Ok(at) = time.parse::<Timestamp>() else { return "never".to_owned() };
-    let (at, now) = (at.to_zoned(time_zone::get()), Timestamp::now().to_zoned(time_zone::get()));
+    let (at, now) = (at.to_zoned_datetime(time_zone::get()), Timestamp::now().to_zoned_datetime(time_zone::get()));
     let format = match (now.date() - at.date()).get_days() {
         0 => "%H:%M",
         1..=6 => "%A %H:%M",
@@ -81,7 +81,7 @@ pub(crate) fn when(time: &str) -> Markup {
 
 /// A time in the cluster's zone, by a format of `strftime`.
 pub(crate) fn local(time: &str, format: &str) -> String {
-    time.parse::<Timestamp>().map(|at| at.to_zoned(time_zone::get()).strftime(format).to_string()).unwrap_or_default()
+    time.parse::<Timestamp>().map(|at| at.to_zoned_datetime(time_zone::get()).strftime(format).to_string()).unwrap_or_default()
 }
 
 /// `24 minutes`: between now and a time before or after it.

@@ -56,7 +56,7 @@ impl<R: Recorder> Recorder for WithHistograms<R> {
         let mut families = families();
         let series = &mut families.entry(key.name().to_owned()).or_default().series;
         let buckets = series.entry(labels.join(",")).or_insert_with(|| Arc::new(Buckets::new(bounds)));
-        Histogram::from_arc(Arc::clone(buckets))
+        Histogram::from(Arc::clone(buckets))
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use posthouse_policy::route::SendTls;
 use posthouse_runtime::shutdown::Scope;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 

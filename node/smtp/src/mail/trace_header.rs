@@ -121,10 +121,10 @@ fn push_sanitized(line: &mut String, text: &str, punctuation: &[u8], otherwise: 
 #[must_use]
 pub fn date_rfc5322(now_ms: i64) -> String {
     let time = jiff::Timestamp::from_millisecond(now_ms).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
-    let time = time.to_zoned(jiff::tz::TimeZone::UTC);
+    let time = time.to_zoned_datetime(jiff::tz::TimeZone::UTC);
     // Five times as fast as `strftime`. It fails only for years before 0.
     let mut date = String::with_capacity(32);
-    let _ = jiff::fmt::rfc2822::DateTimePrinter::new().print_zoned(&time, &mut date);
+    let _ = jiff::fmt::rfc2822::DateTimePrinter::new().print_zoned_datetime(&time, &mut date);
     date
 }
 

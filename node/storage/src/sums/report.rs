@@ -35,7 +35,7 @@ impl Reports<'_> {
             }
         };
         let [start, end] = [first, first.saturating_add(length)]
-            .map(|date| date.to_zoned(zone.clone()).map_or(at_ms, |time| time.timestamp().as_millisecond()));
+            .map(|date| date.to_zoned_datetime(zone.clone()).map_or(at_ms, |time| time.timestamp().as_millisecond()));
         start..end.max(at_ms + 1)
     }
 

@@ -1,6 +1,6 @@
 //! The time of a report, or of one of its bars: its parts, its words, and the lists behind its numbers.
 
-use jiff::{Timestamp, ToSpan, Unit, Zoned};
+use jiff::{Timestamp, ToSpan, Unit, ZonedDateTime};
 use maud::{Markup, html};
 use posthouse_client::parse::grouped;
 use posthouse_proto::v1::{ReportRequest, ReportRow};
@@ -167,5 +167,5 @@ fn begin(unit: Unit, time: Timestamp, steps: i64) -> Timestamp {
             return Timestamp::from_second(time.as_second() - passed + steps * 3600).unwrap_or(time);
         }
     };
-    date.to_zoned(local.time_zone().clone()).as_ref().map_or(time, Zoned::timestamp)
+    date.to_zoned_datetime(local.time_zone().clone()).as_ref().map_or(time, ZonedDateTime::timestamp)
 }

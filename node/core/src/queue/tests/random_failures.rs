@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use posthouse_outbound::fake::short_deadlines;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 

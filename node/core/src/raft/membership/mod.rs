@@ -393,7 +393,7 @@ mod tests {
 
     #[test]
     fn any_order_of_joins_and_removals_ends_as_the_state_demands() {
-        use rand::{Rng as _, SeedableRng as _};
+        use rand::{RngExt as _, SeedableRng as _};
         for seed in 0..500 {
             let mut dice = rand::rngs::StdRng::seed_from_u64(seed);
             let mut wanted: Vec<(u64, MemberRole)> = vec![(1, Voter), (2, Voter), (3, Voter)];

@@ -12,7 +12,7 @@ use posthouse_proto::v1::front_link_client::FrontLinkClient;
 use posthouse_proto::v1::{FrontReport, FrontView, WatchRequest};
 use posthouse_runtime::durable_file::{self, Access};
 use posthouse_runtime::tick::tick;
-use rand::Rng;
+use rand::RngExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
