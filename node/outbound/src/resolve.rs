@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use posthouse_policy::route::{SendConnector, SmartHost};
 use posthouse_smtp::mail::{Domain, EnhancedCode, HopName, Reply};
 use posthouse_smtp::smtp::client::{Cause, FailedAttempt};
-use rand::{Rng, RngExt};
 use rand::seq::SliceRandom;
+use rand::{Rng, RngExt};
 use tokio::time::Instant;
 
 use super::Outbound;

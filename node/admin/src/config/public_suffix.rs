@@ -3,6 +3,7 @@
 //! and not in `apply`, because members of two versions have two lists and their states would differ.
 
 use posthouse_policy::state::{AcceptedDomain, Change, ClusterState, Command, ObjectKey, StateView, apply};
+use posthouse_public_suffix::is_registry;
 use tonic::Status;
 
 use crate::problem::reject;
@@ -20,13 +21,6 @@ pub(super) fn refuse_registry(domain: &AcceptedDomain) -> Result<(), Status> {
             domain.name
         ),
     ))
-}
-
-/// Whether domains are registered right below `name`. The list is asked about one of them, because it has `*.np` and
-/// not `np`.
-fn is_registry(name: &str) -> bool {
-    let below = format!("x.{name}");
-    psl::suffix(below.as_bytes()).is_some_and(|suffix| suffix.is_known() && suffix.as_bytes().len() >= name.len())
 }
 
 /// Refuses a rollback that would restore such a domain.

@@ -81,7 +81,9 @@ pub(crate) fn when(time: &str) -> Markup {
 
 /// A time in the cluster's zone, by a format of `strftime`.
 pub(crate) fn local(time: &str, format: &str) -> String {
-    time.parse::<Timestamp>().map(|at| at.to_zoned_datetime(time_zone::get()).strftime(format).to_string()).unwrap_or_default()
+    time.parse::<Timestamp>()
+        .map(|at| at.to_zoned_datetime(time_zone::get()).strftime(format).to_string())
+        .unwrap_or_default()
 }
 
 /// `24 minutes`: between now and a time before or after it.

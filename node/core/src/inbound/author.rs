@@ -120,8 +120,7 @@ impl Word {
     fn is_address(&self) -> bool {
         let Some((_, domain)) = self.text.rsplit_once('@') else { return false };
         let domain = domain.trim_end_matches('.').to_lowercase();
-        let exists = || psl::suffix(domain.as_bytes()).is_some_and(|suffix| suffix.is_known());
-        domain.contains(['.', '[']) && (!self.is_loose || exists())
+        domain.contains(['.', '[']) && (!self.is_loose || posthouse_public_suffix::has_known_suffix(&domain))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use posthouse_policy::advice::command;
 use posthouse_policy::connector::DomainKind;
+use posthouse_public_suffix::is_registry;
 
 use super::findings::Findings;
 use crate::configuration::imported::Imported;
@@ -20,10 +21,4 @@ pub(super) fn accepted(name: &str, kind: DomainKind, has_route: bool, findings: 
         );
     }
     Imported::domain(name, kind.as_str())
-}
-
-/// Whether domains are registered right below `name`, by the Public Suffix List. Nodes refuse the same names.
-fn is_registry(name: &str) -> bool {
-    let below = format!("x.{name}");
-    psl::suffix(below.as_bytes()).is_some_and(|suffix| suffix.is_known() && suffix.as_bytes().len() >= name.len())
 }

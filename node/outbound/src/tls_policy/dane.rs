@@ -174,7 +174,10 @@ impl DaneLookup {
     /// the name servers of load balancers often answer only for addresses (RFC 7672 §2.2.2).
     async fn is_signed(&self, dns: &Dns, host: &Name) -> bool {
         let text = host.to_ascii().trim_end_matches('.').to_ascii_lowercase();
-        let Some(domain) = psl::domain_str(&text).and_then(|domain| absolute(domain).ok()) else { return false };
+        let Some(domain) = posthouse_public_suffix::registered_domain(&text).and_then(|domain| absolute(domain).ok())
+        else {
+            return false;
+        };
         if !matches!(self.secure_dns.lookup(dns, &domain, RecordType::DS).await, SecureAnswer::Secure(_)) {
             return false;
         }
