@@ -1,12 +1,12 @@
 //! Generates `posthouse.v1` from the `.proto` files with protox, so that no `protoc` has to be installed. Also
-//! writes the names of the admin service's calls, a macro with all calls of one answer, and for the JSON API the tables
+//! writes a constant for each call of the admin service, and for the JSON API the tables
 //! of its calls and of all messages with their comments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use protox::prost_reflect::prost_types::FileDescriptorSet;
-use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind};
+use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MethodDescriptor};
 
 /// Calls that the JSON API leaves out: only members make the first, and the second needs the caller's certificate.
 const NOT_AS_JSON: [&str; 2] = ["AddDataKey", "RenewCertificate"];
@@ -16,11 +16,20 @@ const ADMIN_CALLS: &str = "
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdminCall { NAMES }
 
-/// Invokes a macro with its arguments, and `method(Request) -> Reply,` for each call of `Admin` without a stream.
+impl AdminCall {
+    pub const ALL: &[Self] = &[VARIANTS];
+
+    /// In gRPC.
+    #[must_use]
+    pub fn path(self) -> &'static str { match self { PATHS } }
+}
+
+/// Invokes a macro with the names of all calls that have one reply.
 #[macro_export]
 macro_rules! with_admin_calls {
-    ($then:ident!($($first:tt)*)) => { $then!($($first)* METHODS); };
-}";
+    ($then:ident) => { $then!(UNARY); };
+}
+";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=posthouse");
@@ -37,20 +46,18 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut builder = tonic_prost_build::configure();
     let (pool, comments) = (DescriptorPool::from_file_descriptor_set(descriptors.clone())?, Comments::of(&descriptors));
     let calls: Vec<_> = pool.get_service_by_name("posthouse.v1.Admin").ok_or("no service Admin")?.methods().collect();
-    let names: Vec<&str> = calls.iter().map(|call| call.name()).collect();
-    let calls = calls.iter().filter(|call| !call.is_server_streaming() && !call.is_client_streaming());
-    let (mut methods, mut table, mut unread) = (String::new(), String::from("&[\n"), Vec::new());
-    for call in calls {
+    let mut table = String::from("&[\n");
+    let mut unread = Vec::new();
+    for call in calls.iter().filter(|call| !call.is_server_streaming()) {
         let (comment, call) = (comments.at(call.parent_file().name(), call.path()), call.method_descriptor_proto());
         let [request, reply] = [call.input_type(), call.output_type()].map(|name| name.replace(".posthouse.v1.", ""));
         let name = call.name();
-        writeln!(methods, "{}({request}) -> {reply},", snake_case(name))?;
         if NOT_AS_JSON.contains(&name) {
             continue;
         }
         writeln!(
             table,
-            "Self {{ name: {name:?}, path: \"/posthouse.v1.Admin/{name}\", call: AdminCall::{name}, comment: {comment:?}, \
+            "Self {{ name: {name:?}, call: AdminCall::{name}, comment: {comment:?}, \
              request_schema: &messages::{request}, reply_schema: &messages::{reply}, \
              request: from_json::<crate::v1::{request}>, reply: to_json::<crate::v1::{reply}> }},"
         )?;
@@ -58,11 +65,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("json_calls.rs"), table + "]")?;
-    std::fs::write(out.join("call_names.rs"), format!("&{names:?}"))?;
-    std::fs::write(
-        out.join("admin_calls.rs"),
-        ADMIN_CALLS.replace("NAMES", &names.join(", ")).replace("METHODS", &methods),
-    )?;
+    std::fs::write(out.join("admin_calls.rs"), admin_calls(&calls))?;
     std::fs::write(out.join("messages.rs"), schemas(&pool, &comments))?;
     // Requests, and the messages in them, are read from JSON. The tables of settings fill some by the same names.
     let mut read = BTreeSet::from([".posthouse.v1.StringList"]);
@@ -74,6 +77,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 builder.message_attribute(path, "#[derive(serde::Deserialize)] #[serde(default, deny_unknown_fields)]");
             unread.extend(message.field.iter().map(|field| field.type_name()));
         }
+    }
+    // The module `rpc` has the client and the server of this service.
+    let mut descriptors = descriptors.clone();
+    for file in &mut descriptors.file {
+        file.service.retain(|service| service.name() != "Admin");
     }
     builder
         .type_attribute(".posthouse.v1.StringList", "#[derive(serde::Deserialize)] #[serde(transparent)]")
@@ -92,6 +100,38 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .field_attribute(".posthouse.v1.CopiedRecord.body", "#[serde(skip)]")
         .compile_fds(descriptors)?;
     Ok(())
+}
+
+/// The enum of the calls, a constant for each call, and `HasWriteOptions` for their requests.
+fn admin_calls(calls: &[MethodDescriptor]) -> String {
+    let each = |code: fn(&str) -> String| calls.iter().map(|call| code(call.name())).collect::<String>();
+    let unary: Vec<&str> = calls.iter().filter(|call| !call.is_server_streaming()).map(|call| call.name()).collect();
+    let mut code = ADMIN_CALLS
+        .replace("NAMES", &each(|name| format!("{name},")))
+        .replace("VARIANTS", &each(|name| format!("Self::{name},")))
+        .replace("PATHS", &each(|name| format!("Self::{name} => \"/posthouse.v1.Admin/{name}\",")))
+        .replace("UNARY", &unary.join(", "));
+    let mut with_options = BTreeSet::new();
+    for call in calls {
+        let kind = if call.is_server_streaming() { "StreamRpc" } else { "Rpc" };
+        let name = call.name();
+        let request = call.input().name().to_owned();
+        let reply = call.output().name().to_owned();
+        code += &format!(
+            "#[allow(non_upper_case_globals)]\n\
+             pub const {name}: {kind}<v1::{request}, v1::{reply}> = {kind}::new(AdminCall::{name});\n"
+        );
+        if call.input().get_field_by_name("options").is_some() {
+            with_options.insert(request);
+        }
+    }
+    for request in with_options {
+        code += &format!(
+            "impl HasWriteOptions for v1::{request} {{ \
+             fn set_options(&mut self, options: v1::WriteOptions) {{ self.options = Some(options); }} }}\n"
+        );
+    }
+    code
 }
 
 /// The comments above and behind declarations, each as one line, by file and path.
@@ -155,11 +195,4 @@ fn field_schema(field: &FieldDescriptor, comment: &str) -> String {
         "FieldSchema {{ name: {name:?}, json_name: {json_name:?}, comment: {comment:?}, kind: FieldKind::{kind}, \
          shape: FieldShape::{shape}, oneof: {oneof:?} }},\n"
     )
-}
-
-/// The method of a call: `explain_ip` for `ExplainIp`.
-fn snake_case(name: &str) -> String {
-    let words =
-        name.chars().flat_map(|c| c.is_ascii_uppercase().then_some('_').into_iter().chain([c.to_ascii_lowercase()]));
-    words.skip(1).collect()
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use posthouse_policy::backup::{BackupContents, BackupHeader, header, open};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::CreateBackupRequest;
 use posthouse_runtime::text_file;
 use serde_json::json;
@@ -105,7 +106,7 @@ async fn create(args: CreateArgs, console: &Console) -> Result<Exit, Failure> {
     let mut output = output.map_err(|error| unusable(&path, &error.to_string()))?;
     let mut client = console.client().await?;
     let request = CreateBackupRequest { passphrase: passphrase.clone() };
-    let made = client.read(async |mut admin| admin.create_backup(request.clone()).await).await;
+    let made = client.read(rpc::CreateBackup, &request).await;
     let written = made.and_then(|reply| {
         // What is written must also open.
         let (header, _) = open(&passphrase, &reply.file).map_err(|error| unusable(&path, &error.to_string()))?;

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use posthouse_proto::v1::admin_client::AdminClient;
+use posthouse_proto::rpc::{self, AdminCall, AdminClient, Payload, Replies, Rpc, StreamRpc};
 use posthouse_proto::v1::local_client::LocalClient;
 use posthouse_proto::v1::{ClusterStatusReply, ClusterStatusRequest, RenewCertificateRequest};
 use posthouse_runtime::hosts::{HostError, Hosts, host_and_port};
+use prost::bytes::Bytes;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -19,10 +20,8 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::service::Interceptor;
-use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 use crate::context::{Context, ContextStore};
 use crate::error::{Exit, Failure, code, deepest_cause, nearest};
@@ -31,8 +30,6 @@ use crate::error::{Exit, Failure, code, deepest_cause, nearest};
 const MEMBER_DNS_NAME: &str = "node.posthouse.internal";
 /// Time limit of a connection when there are more endpoints. A host that is up answers within milliseconds.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(3);
-/// Largest reply: an allowlist with a million ranges.
-const REPLY_BYTES_MAX: usize = 256 << 20;
 /// How long to wait for a leader. An election ends within three seconds.
 const ELECTION_PATIENCE: Duration = Duration::from_secs(3);
 /// Time between two tries to find a leader.
@@ -88,7 +85,8 @@ struct Learner {
 
 /// A client of one cluster, or of one process on this machine.
 pub(crate) struct Client {
-    authorization: Authorization,
+    /// The header for the context's token.
+    authorization: Option<MetadataValue<Ascii>>,
     targets: Vec<Target>,
     tls: Option<Arc<ClientConfig>>,
     server_name: String,
@@ -111,7 +109,7 @@ impl Client {
         let header = token.map(|token| MetadataValue::try_from(format!("Bearer {token}"))).transpose();
         let header = header.map_err(|error| broken("token", &error))?;
         Ok(Self {
-            authorization: Authorization(header),
+            authorization: header,
             targets,
             tls,
             server_name: MEMBER_DNS_NAME.to_owned(),
@@ -131,18 +129,35 @@ impl Client {
     ///
     /// # Errors
     /// The cluster's answer, or that no endpoint answered.
-    pub(crate) async fn read<T>(
+    pub(crate) async fn read<Q: Payload, R: Payload>(&mut self, rpc: Rpc<Q, R>, request: &Q) -> Result<R, Failure> {
+        decode(self.read_encoded(rpc.call, &request.encode_to_vec()).await?)
+    }
+
+    /// As [`Client::read`], for a call with a stream of replies.
+    ///
+    /// # Errors
+    /// The cluster's answer, or that no endpoint answered.
+    pub(crate) async fn open<Q: Payload, R: Payload>(
         &mut self,
-        call: impl AsyncFn(AdminClient<AdminChannel>) -> Result<Response<T>, Status>,
-    ) -> Result<T, Failure> {
+        rpc: StreamRpc<Q, R>,
+        request: &Q,
+    ) -> Result<Replies<R>, Failure> {
+        self.at_any_endpoint(async |admin| admin.open(rpc, request).await).await
+    }
+
+    async fn read_encoded(&mut self, call: AdminCall, request: &[u8]) -> Result<Bytes, Failure> {
+        self.at_any_endpoint(async |admin| admin.send_encoded(call, request.to_vec()).await).await
+    }
+
+    async fn at_any_endpoint<T>(&mut self, call: impl AsyncFn(AdminClient) -> Result<T, Status>) -> Result<T, Failure> {
         let mut last = None;
         for _ in 0..self.targets.len() {
             let channel = match self.channel().await {
                 Ok(channel) => channel,
                 Err(failure) => return Err(last.unwrap_or(failure)),
             };
-            last = Some(match timeout(self.timeout, call(admin(channel, self.authorization.clone()))).await {
-                Ok(Ok(reply)) => return Ok(reply.into_inner()),
+            last = Some(match timeout(self.timeout, call(self.admin(channel))).await {
+                Ok(Ok(reply)) => return Ok(reply),
                 Ok(Err(status)) => {
                     let failure = Failure::from_status(&status);
                     if connection_broke(&status, &failure) {
@@ -166,10 +181,11 @@ impl Client {
     ///
     /// # Errors
     /// The cluster's answer, or that no endpoint answered. Then the change may still be made.
-    pub(crate) async fn write<T>(
-        &mut self,
-        call: impl AsyncFn(AdminClient<AdminChannel>) -> Result<Response<T>, Status>,
-    ) -> Result<T, Failure> {
+    pub(crate) async fn write<Q: Payload, R: Payload>(&mut self, rpc: Rpc<Q, R>, request: &Q) -> Result<R, Failure> {
+        decode(self.write_encoded(rpc.call, &request.encode_to_vec()).await?)
+    }
+
+    async fn write_encoded(&mut self, call: AdminCall, request: &[u8]) -> Result<Bytes, Failure> {
         let patience = Instant::now() + self.timeout.min(ELECTION_PATIENCE);
         loop {
             let mut last = None;
@@ -178,8 +194,8 @@ impl Client {
                     Ok(channel) => channel,
                     Err(failure) => return Err(last.unwrap_or(failure)),
                 };
-                match timeout(self.timeout, call(admin(channel, self.authorization.clone()))).await {
-                    Ok(Ok(reply)) => return Ok(reply.into_inner()),
+                match timeout(self.timeout, self.admin(channel).send_encoded(call, request.to_vec())).await {
+                    Ok(Ok(reply)) => return Ok(reply),
                     Ok(Err(status)) => {
                         let failure = Failure::from_status(&status);
                         if connection_broke(&status, &failure) {
@@ -210,7 +226,7 @@ impl Client {
     /// As [`Client::read`].
     pub(crate) async fn cluster_status(&mut self) -> Result<ClusterStatusReply, Failure> {
         let request = ClusterStatusRequest::default();
-        let reply = self.read(async |mut admin| admin.cluster_status(request).await).await?;
+        let reply = self.read(rpc::ClusterStatus, &request).await?;
         self.learn(&reply).await;
         Ok(reply)
     }
@@ -292,7 +308,7 @@ impl Client {
             next.ca.clone_from(&status.ca_pem);
             if !known.cert.is_empty() {
                 let request = RenewCertificateRequest { certificate_pem: known.cert.clone() };
-                match self.read(async |mut admin| admin.renew_certificate(request.clone()).await).await {
+                match self.read(rpc::RenewCertificate, &request).await {
                     Ok(renewed) => next.cert = renewed.chain_pem,
                     // The old certificate needs the old CA.
                     Err(_) => next.ca.clone_from(&known.ca),
@@ -305,6 +321,19 @@ impl Client {
                 Ok(())
             });
         }
+    }
+
+    /// A client on this connection that sends the context's token, if it has one, with each call.
+    fn admin(&self, channel: Channel) -> AdminClient {
+        let mut head = Request::new(());
+        // The node reads it only on its local socket, where it knows no name.
+        if let Some(name) = std::env::var("SUDO_USER").ok().and_then(|name| name.parse().ok()) {
+            head.metadata_mut().insert(posthouse_proto::SUDO_METADATA, name);
+        }
+        if let Some(value) = &self.authorization {
+            head.metadata_mut().insert("authorization", value.clone());
+        }
+        AdminClient::new(channel).with_head(head)
     }
 
     /// The open connection, or a new one to the first target that accepts it, starting with the present one.
@@ -395,28 +424,8 @@ enum ConnectError {
     Other(String),
 }
 
-/// A connection that sends the context's token, if it has one, with each call.
-pub(crate) type AdminChannel = InterceptedService<Channel, Authorization>;
-
-/// The header for a token.
-#[derive(Clone, Default)]
-pub(crate) struct Authorization(Option<MetadataValue<Ascii>>);
-
-impl Interceptor for Authorization {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        // The node reads it only on its local socket, where it knows no name.
-        if let Some(name) = std::env::var("SUDO_USER").ok().and_then(|name| name.parse().ok()) {
-            request.metadata_mut().insert(posthouse_proto::SUDO_METADATA, name);
-        }
-        if let Some(value) = &self.0 {
-            request.metadata_mut().insert("authorization", value.clone());
-        }
-        Ok(request)
-    }
-}
-
-fn admin(channel: Channel, authorization: Authorization) -> AdminClient<AdminChannel> {
-    AdminClient::with_interceptor(channel, authorization).max_decoding_message_size(REPLY_BYTES_MAX)
+fn decode<R: Payload>(reply: Bytes) -> Result<R, Failure> {
+    rpc::decode(reply).map_err(|status| Failure::from_status(&status))
 }
 
 async fn connect_unix(path: PathBuf) -> io::Result<TokioIo<UnixStream>> {

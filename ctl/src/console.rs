@@ -8,6 +8,7 @@ use clap::Args;
 use clap::builder::FalseyValueParser;
 use jiff::tz::TimeZone;
 use posthouse_client::{parse, time_zone};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::ListRequest;
 
 use crate::client::{Client, Target, nowhere_to_go};
@@ -61,7 +62,7 @@ impl Console {
         if time_zone::is_known() {
             return Ok(client);
         }
-        let settings = match client.read(async |mut admin| admin.list_settings(ListRequest::default()).await).await {
+        let settings = match client.read(rpc::ListSettings, &ListRequest::default()).await {
             Err(failure) if failure.is_unknown_call() => Vec::new(),
             reply => reply?.settings,
         };

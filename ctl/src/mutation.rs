@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use posthouse_client::parse;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{AwaitRevisionReply, AwaitRevisionRequest, RelayGain, WriteOptions, WriteReply};
 use serde_json::{Map, Value, json};
 
@@ -198,7 +199,7 @@ async fn await_revision(
     let timeout_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
     let request = AwaitRevisionRequest { revision, timeout_ms };
     client.set_timeout(limit + WAIT_MARGIN);
-    let answer = client.read(async |mut admin| admin.await_revision(request).await).await;
+    let answer = client.read(rpc::AwaitRevision, &request).await;
     client.set_timeout(console.global.timeout);
     answer
 }

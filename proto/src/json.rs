@@ -5,7 +5,7 @@ use prost::Message;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, Error};
 
-use crate::AdminCall;
+use crate::rpc::AdminCall;
 use crate::schema::{MessageSchema, messages};
 
 /// Converts a message between JSON and protobuf.
@@ -14,8 +14,6 @@ pub type Convert = fn(&[u8]) -> Result<Vec<u8>, serde_json::Error>;
 /// A call without a stream.
 pub struct JsonCall {
     pub name: &'static str,
-    /// In gRPC.
-    pub path: &'static str,
     pub call: AdminCall,
     pub comment: &'static str,
     pub request_schema: &'static MessageSchema,

@@ -5,6 +5,7 @@
 pub mod json;
 pub mod problem;
 pub mod queue;
+pub mod rpc;
 pub mod schema;
 pub mod tracking;
 
@@ -13,11 +14,6 @@ pub mod v1 {
     #![allow(missing_docs, unreachable_pub, unused_qualifications, elided_lifetimes_in_paths, clippy::all)]
     tonic::include_proto!("posthouse.v1");
 }
-
-include!(concat!(env!("OUT_DIR"), "/admin_calls.rs"));
-
-/// The names of all calls of the admin service.
-pub const ADMIN_CALLS: &[&str] = include!(concat!(env!("OUT_DIR"), "/call_names.rs"));
 
 /// Metadata key under which a failed call carries an encoded [`v1::Problem`] (`-bin`: binary, see gRPC).
 pub const PROBLEM_METADATA: &str = "posthouse-problem-bin";

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 use posthouse_import::pem_file;
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     AddDkimKeyRequest, CheckDkimKeysRequest, DeleteDkimKeyRequest, DkimKey, FinishDkimRotationRequest,
     ListDkimKeysReply, ListRequest,
@@ -164,7 +165,7 @@ pub(crate) async fn run(command: DkimCommand, console: &Console) -> Result<Exit,
 }
 
 async fn keys(client: &mut Client) -> Result<ListDkimKeysReply, Failure> {
-    client.read(async |mut admin| admin.list_dkim_keys(ListRequest::default()).await).await
+    client.read(rpc::ListDkimKeys, &ListRequest::default()).await
 }
 
 async fn domains(client: &mut Client) -> Result<Vec<String>, Failure> {
@@ -234,7 +235,7 @@ async fn add(
         options: Some(write.options(false)),
         private_key,
     };
-    let reply = match client.write(async |mut admin| admin.add_dkim_key(request.clone()).await).await {
+    let reply = match client.write(rpc::AddDkimKey, &request).await {
         Ok(reply) => reply,
         Err(failure) => return Err(suggest(DKIM, failure, &domain, domains(client)).await),
     };
@@ -260,7 +261,7 @@ async fn finish_rotation(console: &Console, client: &mut Client, args: RotateArg
         force,
         options: Some(write.options(false)),
     };
-    match client.write(async |mut admin| admin.finish_dkim_rotation(request.clone()).await).await {
+    match client.write(rpc::FinishDkimRotation, &request).await {
         Ok(reply) => {
             finish(console, client, &write, reply, Deed::new("dkim-rotate", "DKIM key of", &domain, "replaced")).await
         }
@@ -270,7 +271,7 @@ async fn finish_rotation(console: &Console, client: &mut Client, args: RotateArg
 
 async fn check(console: &Console, client: &mut Client, domain: String) -> Result<Exit, Failure> {
     let request = CheckDkimKeysRequest { domain: domain.clone(), this_node_only: false };
-    let reply = match client.read(async |mut admin| admin.check_dkim_keys(request.clone()).await).await {
+    let reply = match client.read(rpc::CheckDkimKeys, &request).await {
         Ok(reply) => reply,
         Err(failure) => return Err(suggest(DKIM, failure, &domain, domains(client)).await),
     };
@@ -307,7 +308,7 @@ async fn delete(console: &Console, client: &mut Client, args: DeleteArgs) -> Res
         selector: selector.clone(),
         options: Some(write.options(false)),
     };
-    match client.write(async |mut admin| admin.delete_dkim_key(request.clone()).await).await {
+    match client.write(rpc::DeleteDkimKey, &request).await {
         Ok(reply) => {
             let name = if selector.is_empty() { &domain } else { &selector };
             finish(console, client, &write, reply, Deed::new("dkim-delete", DKIM.name, name, "deleted")).await

@@ -1,6 +1,7 @@
 //! `domain`: accepted domains. Every client may send mail to them.
 
 use clap::{Args, Subcommand, ValueEnum};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{Domain, ListDomainsReply, ListRequest, NameRequest, PutDomainRequest};
 
 use super::shared::noun::{Noun, suggest};
@@ -111,7 +112,7 @@ fn bare(name: &str) -> String {
 }
 
 async fn domains(client: &mut Client) -> Result<ListDomainsReply, Failure> {
-    client.read(async |mut admin| admin.list_domains(ListRequest::default()).await).await
+    client.read(rpc::ListDomains, &ListRequest::default()).await
 }
 
 async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {
@@ -135,7 +136,7 @@ async fn put(console: &Console, client: &mut Client, args: PutArgs, create: bool
     let options = write.options_at_risk(accept_risk)?;
     let domain = Domain { name: name.clone(), r#type: kind.map(DomainType::word), revision: 0 };
     let request = PutDomainRequest { domain: Some(domain), create, options: Some(options) };
-    match client.write(async |mut admin| admin.put_domain(request.clone()).await).await {
+    match client.write(rpc::PutDomain, &request).await {
         Ok(reply) => {
             let (schema, done) = if create { ("domain-add", "added") } else { ("domain-set", "changed") };
             finish(console, client, &write, reply, Deed::new(schema, DOMAIN.name, &name, done)).await
@@ -146,7 +147,7 @@ async fn put(console: &Console, client: &mut Client, args: PutArgs, create: bool
 
 async fn remove(console: &Console, client: &mut Client, args: &RemoveArgs) -> Result<Exit, Failure> {
     let request = NameRequest { name: args.domain.clone(), options: Some(args.write.options(false)) };
-    match client.write(async |mut admin| admin.delete_domain(request.clone()).await).await {
+    match client.write(rpc::DeleteDomain, &request).await {
         Ok(reply) => {
             let deed = Deed::new("domain-remove", DOMAIN.name, &args.domain, "removed");
             finish(console, client, &args.write, reply, deed).await

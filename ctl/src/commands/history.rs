@@ -8,6 +8,7 @@ use posthouse_client::history::{change, value};
 use posthouse_client::parse;
 use posthouse_policy::advice::command;
 use posthouse_policy::state::{AuditEvent, AuditVerb, ObjectKind};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     AuditRecord, HistoryDiffReply, HistoryDiffRequest, ListAuditRequest, RollbackRequest, UndoRequest,
 };
@@ -131,7 +132,7 @@ impl Which {
             return Ok(revision);
         }
         let request = ListAuditRequest { limit: 1, without_nodes: true, ..ListAuditRequest::default() };
-        let reply = console.client().await?.read(async |mut admin| admin.list_audit(request.clone()).await).await?;
+        let reply = console.client().await?.read(rpc::ListAudit, &request).await?;
         Ok(reply.records.first().map_or(0, |record| record.revision))
     }
 }
@@ -195,7 +196,7 @@ async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
         since_ms,
         until_ms,
     };
-    let reply = client.read(async |mut admin| admin.list_audit(request.clone()).await).await?;
+    let reply = client.read(rpc::ListAudit, &request).await?;
     console.out.list("history-list", &reply, "records", "what", || {
         let mut rows = Rows::new(&[">REVISION", "WHEN", "WHO", "*CHANGE", "REASON", "+FROM", "+TIME"]);
         for record in &reply.records {
@@ -219,7 +220,7 @@ async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
 
 async fn diff(console: &Console, request: HistoryDiffRequest) -> Result<HistoryDiffReply, Failure> {
     let mut client = console.client().await?;
-    client.read(async |mut admin| admin.history_diff(request.clone()).await).await
+    client.read(rpc::HistoryDiff, &request).await
 }
 
 fn print(console: &Console, schema: &str, reply: &HistoryDiffReply) -> Result<(), Failure> {
@@ -307,7 +308,7 @@ async fn undo(args: UndoArgs, console: &Console) -> Result<Exit, Failure> {
     let request = UndoRequest { revision, options: Some(options) };
     let mut trial = request.clone();
     trial.options.get_or_insert_default().dry_run = true;
-    let mut reply = client.write(async |mut admin| admin.undo(trial.clone()).await).await?;
+    let mut reply = client.write(rpc::Undo, &trial).await?;
     let mut deed = Deed::new("history-undo", "revision", &revision.to_string(), "undone");
     deed.object = format!("change {revision}");
     deed.more = describe(&HistoryDiffReply { objects: reply.differences.clone(), ..HistoryDiffReply::default() });
@@ -316,7 +317,7 @@ async fn undo(args: UndoArgs, console: &Console) -> Result<Exit, Failure> {
     }
     if !write.dry_run {
         confirm_gains(console, &reply, &format!("undoing revision {revision}"))?;
-        reply = client.write(async |mut admin| admin.undo(request.clone()).await).await?;
+        reply = client.write(rpc::Undo, &request).await?;
     }
     finish(console, &mut client, &write, reply, deed).await
 }
@@ -330,7 +331,7 @@ async fn rollback(args: RollbackArgs, console: &Console) -> Result<Exit, Failure
     if !write.dry_run {
         let mut trial = request.clone();
         trial.options.get_or_insert_default().dry_run = true;
-        let tried = match client.write(async |mut admin| admin.rollback(trial.clone()).await).await {
+        let tried = match client.write(rpc::Rollback, &trial).await {
             Ok(tried) => tried,
             Err(failure) => {
                 let wanted = if object.contains('/') { object } else { format!("connector/{object}") };
@@ -339,11 +340,11 @@ async fn rollback(args: RollbackArgs, console: &Console) -> Result<Exit, Failure
         };
         confirm_gains(console, &tried, &format!("rolling {what} back to revision {revision}"))?;
     }
-    let reply = client.write(async |mut admin| admin.rollback(request.clone()).await).await?;
+    let reply = client.write(rpc::Rollback, &request).await?;
     if object.is_empty() {
         let request = ListAuditRequest { limit: RECORDS_SEARCHED, ..ListAuditRequest::default() };
         // The rollback is done: without the records only the warning is missing.
-        let listed = client.read(async |mut admin| admin.list_audit(request.clone()).await).await;
+        let listed = client.read(rpc::ListAudit, &request).await;
         let records = listed.map(|listed| listed.records).unwrap_or_default();
         let gone: Vec<String> = stay_deleted(&records, revision).into_iter().collect();
         let cause = "passwords and private keys are not kept in the history";
@@ -362,7 +363,7 @@ async fn rollback(args: RollbackArgs, console: &Console) -> Result<Exit, Failure
             Some(format!("nothing changed since revision {revision}; to undo {revision} itself, use {before}\n"));
     } else if reply.dry_run && !console.out.format.is_json() {
         let since = HistoryDiffRequest { from: revision, to: 0, object };
-        let since = client.read(async |mut admin| admin.history_diff(since.clone()).await).await?;
+        let since = client.read(rpc::HistoryDiff, &since).await?;
         deed.instead = Some(format!(
             "would restore {what} of revision {revision}\n{}Credentials, certificates and members stay as they are.\n",
             describe(&undone(since))

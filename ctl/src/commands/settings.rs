@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use posthouse_client::parse;
 use posthouse_import::pem_file;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListRequest, ListSettingsReply, SetSettingsRequest, SettingValue};
 
 use super::shared::noun::Noun;
@@ -133,7 +134,7 @@ pub(crate) async fn run(command: SettingsCommand, console: &Console) -> Result<E
 /// # Errors
 /// When the cluster does not answer.
 pub(crate) async fn settings(client: &mut Client) -> Result<ListSettingsReply, Failure> {
-    client.read(async |mut admin| admin.list_settings(ListRequest::default()).await).await
+    client.read(rpc::ListSettings, &ListRequest::default()).await
 }
 
 fn list(console: &Console, reply: &ListSettingsReply) -> Result<Exit, Failure> {
@@ -165,7 +166,7 @@ async fn put(
     done: &'static str,
 ) -> Result<Exit, Failure> {
     let keys: Vec<String> = request.values.iter().map(|one| one.key.clone()).collect();
-    match client.write(async |mut admin| admin.set_settings(request.clone()).await).await {
+    match client.write(rpc::SetSettings, &request).await {
         Ok(reply) => {
             finish(console, client, write, reply, Deed::new(schema, SETTING.name, &keys.join(", "), done)).await
         }

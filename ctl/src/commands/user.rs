@@ -8,6 +8,7 @@ use posthouse_client::advice;
 use posthouse_client::parse;
 use posthouse_client::words::logins;
 use posthouse_policy::advice::{WarningKind, command};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     CreateConsoleLinkRequest, ListAdministratorsReply, ListRequest, NameRequest, PutAdministratorReply,
     PutAdministratorRequest, WriteReply,
@@ -256,7 +257,7 @@ async fn link(
         && (console.global.context.is_none() && console.global.endpoint.is_empty())
         && Path::new(NODE_SOCKET).exists();
     let mut client = if is_local { console.local_client(NODE_SOCKET)? } else { console.client().await? };
-    let reply = client.write(async |mut admin| admin.create_console_link(request.clone()).await).await?;
+    let reply = client.write(rpc::CreateConsoleLink, &request).await?;
     let mut deed = Deed::new(schema, USER.name, &reply.user, "given a link");
     deed.extra.extend([("url".to_owned(), json!(reply.url)), ("expires_at".to_owned(), json!(reply.expires_at))]);
     if !write.dry_run && !console.out.format.is_json() {
@@ -282,7 +283,7 @@ fn request(name: &str, role: Option<Role>, expires: Option<Duration>, write: &Wr
 }
 
 async fn users(client: &mut Client) -> Result<ListAdministratorsReply, Failure> {
-    client.read(async |mut admin| admin.list_administrators(ListRequest::default()).await).await
+    client.read(rpc::ListAdministrators, &ListRequest::default()).await
 }
 
 async fn with_suggestion(client: &mut Client, failure: Failure, name: &str) -> Failure {
@@ -324,7 +325,7 @@ async fn create(
     let file = (!write.dry_run).then(|| NewFile::create(&path)).transpose()?;
     let mut client = console.client().await?;
     let request = PutAdministratorRequest { create: true, ..request };
-    let reply = client.write(async |mut admin| admin.put_administrator(request.clone()).await).await?;
+    let reply = client.write(rpc::PutAdministrator, &request).await?;
     if let Some(file) = file {
         file.write(&context(&reply)?).map_err(|error| unwritable(&path, &error))?;
     }
@@ -370,10 +371,10 @@ async fn change(
     let mut trial = request.clone();
     trial.options.get_or_insert_default().dry_run = true;
     // A refusal is reported by the change itself.
-    if let Ok(tried) = client.write(async |mut admin| admin.put_administrator(trial.clone()).await).await {
+    if let Ok(tried) = client.write(rpc::PutAdministrator, &trial).await {
         confirm_no_admin(console, tried.written.as_ref(), &request.name, write)?;
     }
-    match client.write(async |mut admin| admin.put_administrator(request.clone()).await).await {
+    match client.write(rpc::PutAdministrator, &request).await {
         Ok(reply) => {
             let deed = Deed::new(schema, USER.name, &request.name, done);
             finish(console, &mut client, write, reply.written.unwrap_or_default(), deed).await
@@ -400,10 +401,10 @@ async fn remove(console: &Console, name: &str, write: &WriteFlags) -> Result<Exi
     let request = NameRequest { name: name.to_owned(), options: Some(write.options(false)) };
     let mut trial = request.clone();
     trial.options.get_or_insert_default().dry_run = true;
-    if let Ok(tried) = client.write(async |mut admin| admin.delete_administrator(trial.clone()).await).await {
+    if let Ok(tried) = client.write(rpc::DeleteAdministrator, &trial).await {
         confirm_no_admin(console, Some(&tried), name, write)?;
     }
-    match client.write(async |mut admin| admin.delete_administrator(request.clone()).await).await {
+    match client.write(rpc::DeleteAdministrator, &request).await {
         Ok(reply) => {
             let deed = Deed::new("user-remove", USER.name, name, "removed");
             finish(console, &mut client, write, reply, deed).await

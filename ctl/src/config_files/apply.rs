@@ -10,6 +10,7 @@ use posthouse_import::configuration::cluster::Cluster;
 use posthouse_import::configuration::kinds::{Id, called};
 use posthouse_import::configuration::plan::{Effect, Options, Plan, Step};
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ChangeConfigurationRequest, ConfigurationChange, Problem, WriteOptions, WriteReply};
 
 use super::cluster;
@@ -264,7 +265,7 @@ pub(super) async fn make(client: &mut Client, console: &Console, plan: &Plan, ma
         let changes = together.iter().map(|(_, step)| ConfigurationChange { change: Some(step.change.clone()) });
         let request =
             ChangeConfigurationRequest { changes: changes.collect(), share_revisions: true, ..Default::default() };
-        let reply = client.write(async |mut admin| admin.change_configuration(request.clone()).await).await;
+        let reply = client.write(rpc::ChangeConfiguration, &request).await;
         let reply = reply.map_err(|failure| stopped(failure, plan, together.first().map_or(0, |(index, _)| *index)))?;
         for written in reply.results.into_iter().filter_map(|result| result.write) {
             made.revisions.push(written.revision);
@@ -292,7 +293,7 @@ pub(super) async fn make(client: &mut Client, console: &Console, plan: &Plan, ma
 async fn as_one_revision(client: &mut Client, plan: &Plan, dry_run: bool) -> Result<WriteReply, Failure> {
     let changes = plan.steps.iter().map(|step| ConfigurationChange { change: Some(step.change.clone()) }).collect();
     let request = ChangeConfigurationRequest { changes, dry_run, atomic: true, ..Default::default() };
-    let reply = client.write(async |mut admin| admin.change_configuration(request.clone()).await).await?;
+    let reply = client.write(rpc::ChangeConfiguration, &request).await?;
     reply.write.ok_or_else(|| {
         Failure::usage("the node does not know --atomic", "it is older than 0.4.0", "leave out --atomic")
     })

@@ -4,6 +4,7 @@ use posthouse_import::configuration::cluster::{Cluster, objects_of};
 use posthouse_import::configuration::kinds::{Kind, Listed, Objects};
 use posthouse_import::configuration::{Fields, Object};
 use posthouse_policy::address::MapKind;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{Certificate, ListAllowlistEntriesRequest, ListAuditRequest, ListRequest};
 
 use super::secrets::Facts;
@@ -39,25 +40,21 @@ pub(super) async fn read(client: &mut Client) -> Result<Cluster, Failure> {
 async fn last_change(client: &mut Client) -> Result<u64, Failure> {
     // What nodes change by themselves, as after a restart, is in no file.
     let request = ListAuditRequest { limit: 1, without_nodes: true, ..Default::default() };
-    let reply = client.read(async |mut admin| admin.list_audit(request.clone()).await).await?;
+    let reply = client.read(rpc::ListAudit, &request).await?;
     Ok(reply.records.first().map_or(0, |record| record.revision))
 }
 
 async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64), Failure> {
-    macro_rules! list {
-        ($call:ident) => {
-            or_none(client.read(async |mut admin| admin.$call(ListRequest::default()).await).await)?
-        };
-    }
+    let all = ListRequest::default();
     let connectors = lookup::connectors(client).await?;
     let mut objects = objects_of(Listed {
         connectors: connectors.connectors,
         ranges: ranges::pages(client, ListAllowlistEntriesRequest::default()).await?.entries,
-        domains: list!(list_domains).domains,
-        routes: list!(list_routes).routes,
-        credentials: list!(list_credentials).credentials,
-        alerts: list!(list_alerts).alerts,
-        directories: list!(list_directories).directories,
+        domains: or_none(client.read(rpc::ListDomains, &all).await)?.domains,
+        routes: or_none(client.read(rpc::ListRoutes, &all).await)?.routes,
+        credentials: or_none(client.read(rpc::ListCredentials, &all).await)?.credentials,
+        alerts: or_none(client.read(rpc::ListAlerts, &all).await)?.alerts,
+        directories: or_none(client.read(rpc::ListDirectories, &all).await)?.directories,
         aliases: or_none(address_rules::list(client, MapKind::Alias).await)?.rules,
         rewrites: or_none(address_rules::list(client, MapKind::Rewrite).await)?.rules,
     });
@@ -65,7 +62,7 @@ async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64)
     let fields: Fields = changed.map(|one| (one.key, one.value.into())).collect();
     objects.insert((Kind::Settings, String::new()), Object { fields, ..Object::default() });
 
-    let reply = client.read(async |mut admin| admin.list_certificates(ListRequest::default()).await).await?;
+    let reply = client.read(rpc::ListCertificates, &ListRequest::default()).await?;
     // Each cluster makes the certificates of its own CA itself, so they are not configuration.
     let authority = Facts::of(&reply.cluster_ca_pem).map(|authority| authority.subject);
     for found in reply.certificates.iter().filter(|found| Some(&found.issuer) != authority.as_ref()) {

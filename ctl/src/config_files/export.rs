@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::ListRequest;
 use posthouse_runtime::durable_file::Access;
 use serde_json::json;
@@ -79,7 +80,7 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
 /// What another cluster would lack after `apply`.
 async fn left_out(client: &mut Client) -> Vec<String> {
     let mut left_out = vec!["passwords and private keys".to_owned(), "administrators and API tokens".to_owned()];
-    match client.read(async |mut admin| admin.list_dkim_keys(ListRequest::default()).await).await {
+    match client.read(rpc::ListDkimKeys, &ListRequest::default()).await {
         Ok(reply) if reply.keys.is_empty() => {}
         Ok(reply) => {
             let domains: BTreeSet<String> = reply.keys.into_iter().map(|key| key.domain).collect();

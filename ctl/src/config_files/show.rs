@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use posthouse_client::parse::grouped;
 use posthouse_import::configuration::kinds::{Kind, called, path};
 use posthouse_import::configuration::plan::{Difference, Effect, Plan, Planned, RANGES};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ReadUsageRequest, UsedRange};
 use serde_json::{Map, Value, json};
 
@@ -48,7 +49,7 @@ pub(super) async fn find_last_use(client: &mut Client, plan: &mut Plan) {
     if wanted.is_empty() || wanted.len() > LOOKED_UP_MAX {
         return;
     }
-    let Ok(reply) = client.read(async |mut admin| admin.read_usage(request.clone()).await).await else { return };
+    let Ok(reply) = client.read(rpc::ReadUsage, &request).await else { return };
     if reply.usage.is_none_or(|scope| scope.unreachable.is_empty()) {
         wanted.iter_mut().for_each(|last_seen| **last_seen = Some(String::new()));
     }

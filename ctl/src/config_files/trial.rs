@@ -8,6 +8,7 @@ use posthouse_client::advice;
 use posthouse_import::configuration::kinds::{Id, Kind};
 use posthouse_import::configuration::plan::{Plan, Step};
 use posthouse_policy::advice::WarningKind;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult, Problem, RelayGain, WriteReply,
 };
@@ -86,7 +87,7 @@ async fn ask(
     let connectors: BTreeSet<&Id> = steps.iter().map(|step| &step.id).filter(|id| id.0 == Kind::Connector).collect();
     let share_revisions = connectors.len() >= SHARING_CONNECTORS_MIN;
     let request = ChangeConfigurationRequest { changes, dry_run: true, share_revisions, ..Default::default() };
-    let reply = client.read(async |mut admin| admin.change_configuration(request.clone()).await).await?;
+    let reply = client.read(rpc::ChangeConfiguration, &request).await?;
     let mut results = reply.results.into_iter();
     let results = is_tried.into_iter().map(|is_tried| if is_tried { results.next() } else { None }).collect();
     Ok((results, reply.outdated_warnings))

@@ -8,6 +8,7 @@ use posthouse_import::configuration::kinds::{called, path};
 use posthouse_import::configuration::plan::{Effect, Plan};
 use posthouse_policy::advice::command;
 use posthouse_policy::state::{HISTORY_OBJECTS_MAX, HISTORY_RECORDS_MAX};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListAuditRequest, RollbackRequest, WriteOptions};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -165,7 +166,7 @@ impl TrialPeriod {
     async fn was_changed_by_others(&self, client: &mut Client, revisions: &[u64]) -> Result<bool, Failure> {
         let limit = u32::try_from(HISTORY_RECORDS_MAX).unwrap_or(u32::MAX);
         let request = ListAuditRequest { limit, ..ListAuditRequest::default() };
-        let reply = client.read(async |mut admin| admin.list_audit(request.clone()).await).await?;
+        let reply = client.read(rpc::ListAudit, &request).await?;
         let mut since = reply.records.iter().filter(|record| record.revision > self.before);
         Ok(since.any(|record| !record.objects.is_empty() && !revisions.contains(&record.revision)))
     }
@@ -175,7 +176,7 @@ impl TrialPeriod {
             let reason = "apply --try: not confirmed".to_owned();
             let options = WriteOptions { reason, accept_risk, ..WriteOptions::default() };
             let request = RollbackRequest { to: self.before, object: object.clone(), options: Some(options) };
-            client.write(async |mut admin| admin.rollback(request.clone()).await).await.map(|_| ())
+            client.write(rpc::Rollback, &request).await.map(|_| ())
         };
         match send(false).await {
             // The risk of this state was accepted before. The history records each override, so only now.

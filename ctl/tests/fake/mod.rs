@@ -6,14 +6,16 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener as StdTcpListener};
 use std::os::unix::net::UnixListener as StdUnixListener;
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use posthouse_proto::PROBLEM_METADATA;
-use posthouse_proto::v1::admin_server::{Admin, AdminServer};
+use posthouse_proto::rpc::{self, AdminCall, AdminHandler, AdminServer, EncodedReplies, Payload, Rpc, StreamRpc};
 use posthouse_proto::v1::local_server::{Local, LocalServer};
 use posthouse_proto::v1::{self, Problem};
 use prost::Message;
+use prost::bytes::Bytes;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -31,14 +33,14 @@ use tonic::{Code, Request, Response, Status};
 /// A scripted member.
 #[derive(Clone, Default)]
 pub(crate) struct Fake {
-    answers: Arc<Mutex<BTreeMap<&'static str, Box<dyn Any + Send>>>>,
-    asked: Arc<Mutex<Vec<(&'static str, Value)>>>,
+    answers: Arc<Mutex<BTreeMap<String, Box<dyn Any + Send>>>>,
+    asked: Arc<Mutex<Vec<(String, Value)>>>,
 }
 
 impl Fake {
     /// Answers `method` with `answer` from now on.
     pub(crate) fn says<T: Clone + Send + 'static>(&self, method: &'static str, answer: Result<T, Status>) -> &Self {
-        self.answers.lock().unwrap().insert(method, Box::new(answer));
+        self.answers.lock().unwrap().insert(method.to_owned(), Box::new(answer));
         self
     }
 
@@ -57,15 +59,30 @@ impl Fake {
         }
     }
 
-    fn answer<Q: Serialize, T: Clone + 'static>(
-        &self,
-        method: &'static str,
-        request: &Q,
-    ) -> Result<Response<T>, Status> {
-        self.asked.lock().unwrap().push((method, serde_json::to_value(request).unwrap()));
+    fn answer<Q: Serialize, T: Clone + 'static>(&self, method: &str, request: &Q) -> Result<Response<T>, Status> {
+        self.asked.lock().unwrap().push((method.to_owned(), serde_json::to_value(request).unwrap()));
         let answers = self.answers.lock().unwrap();
         let found = answers.get(method).and_then(|answer| answer.downcast_ref::<Result<T, Status>>());
         found.cloned().unwrap_or_else(|| Err(Status::unimplemented(method))).map(Response::new)
+    }
+
+    fn reply<Q: Payload + Serialize, R: Payload + Clone>(
+        &self,
+        rpc: Rpc<Q, R>,
+        request: Bytes,
+    ) -> Result<EncodedReplies, Status> {
+        let reply = self.answer(&method(rpc.call), &rpc.decode_request(request)?)?;
+        Ok(rpc.encode_reply(reply.into_inner()))
+    }
+
+    /// The scripted answer is a list of the replies.
+    fn stream<Q: Payload + Serialize, R: Payload + Clone>(
+        &self,
+        rpc: StreamRpc<Q, R>,
+        request: Bytes,
+    ) -> Result<EncodedReplies, Status> {
+        let replies: Vec<R> = self.answer(&method(rpc.call), &rpc.decode_request(request)?)?.into_inner();
+        Ok(rpc.encode_reply(tokio_stream::iter(replies.into_iter().map(Ok))))
     }
 
     /// Serves on a Unix socket for the rest of the test.
@@ -171,39 +188,49 @@ impl Authority {
     }
 }
 
+/// `explain_ip` for `ExplainIp`.
+fn method(call: AdminCall) -> String {
+    let mut method = String::new();
+    for letter in call.name().chars() {
+        if letter.is_ascii_uppercase() && !method.is_empty() {
+            method.push('_');
+        }
+        method.push(letter.to_ascii_lowercase());
+    }
+    method
+}
+
+macro_rules! admin_handler {
+    ($($call:ident),+) => {
+        impl AdminHandler for Fake {
+            fn answer(
+                &self,
+                call: AdminCall,
+                request: Request<Bytes>,
+            ) -> Pin<Box<dyn Future<Output = Result<EncodedReplies, Status>> + Send + '_>> {
+                let request = request.into_inner();
+                Box::pin(std::future::ready(match call {
+                    $(AdminCall::$call => self.reply(rpc::$call, request),)+
+                    AdminCall::LogSession => self.stream(rpc::LogSession, request),
+                    AdminCall::QueueRead => self.stream(rpc::QueueRead, request),
+                }))
+            }
+        }
+    };
+}
+
+posthouse_proto::with_admin_calls!(admin_handler);
+
 macro_rules! service {
-    ($service:ident $({ $($more:tt)* })?: $($method:ident($request:ident) -> $reply:ident),+ $(,)?) => {
+    ($service:ident: $($method:ident($request:ident) -> $reply:ident),+ $(,)?) => {
         #[tonic::async_trait]
         impl $service for Fake {
-            $($($more)*)?
             $(async fn $method(&self, request: Request<v1::$request>) -> Result<Response<v1::$reply>, Status> {
                 self.answer(stringify!($method), request.get_ref())
             })+
         }
     };
 }
-
-posthouse_proto::with_admin_calls!(service!(Admin {
-    type LogSessionStream = tokio_stream::Iter<std::vec::IntoIter<Result<v1::SessionLine, Status>>>;
-
-    async fn log_session(
-        &self,
-        request: Request<v1::LogSessionRequest>,
-    ) -> Result<Response<Self::LogSessionStream>, Status> {
-        let lines: Vec<v1::SessionLine> = self.answer("log_session", request.get_ref())?.into_inner();
-        Ok(Response::new(tokio_stream::iter(lines.into_iter().map(Ok).collect::<Vec<_>>())))
-    }
-
-    type QueueReadStream = tokio_stream::Iter<std::vec::IntoIter<Result<v1::LetterPart, Status>>>;
-
-    async fn queue_read(
-        &self,
-        request: Request<v1::QueueReadRequest>,
-    ) -> Result<Response<Self::QueueReadStream>, Status> {
-        let parts: Vec<v1::LetterPart> = self.answer("queue_read", request.get_ref())?.into_inner();
-        Ok(Response::new(tokio_stream::iter(parts.into_iter().map(Ok).collect::<Vec<_>>())))
-    }
-}:));
 
 service!(Local:
     local_status(LocalStatusRequest) -> LocalStatusReply,

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use posthouse_core::counts::{Counts, CountsService};
@@ -32,10 +31,10 @@ use posthouse_policy::state::{
     Administrator, AdministratorRole, Change, JoinRole, JoinToken, KeyHolder, LEVEL, Outcome,
 };
 use posthouse_proto::json::JsonCall;
-use posthouse_proto::v1::admin_server::{Admin, AdminServer};
+use posthouse_proto::rpc::{self, AdminClient, AdminServer};
 use posthouse_proto::v1::{
-    self, admin_client::AdminClient, counts_client::CountsClient, front_link_client::FrontLinkClient,
-    front_link_server::FrontLinkServer, join_client::JoinClient, join_server::JoinServer, peer_client::PeerClient,
+    self, counts_client::CountsClient, front_link_client::FrontLinkClient, front_link_server::FrontLinkServer,
+    join_client::JoinClient, join_server::JoinServer, peer_client::PeerClient,
 };
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_smtp::mail::{Domain, Envelope, ForwardPath, ReversePath};
@@ -46,9 +45,9 @@ use posthouse_storage::spool::{
 use serde_json::Value;
 use time::OffsetDateTime;
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tonic::transport::{Channel, Server};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Status};
 use tower::ServiceExt;
 
 use super::cluster::ca_sha256;
@@ -74,7 +73,7 @@ enum Answer {
     Closed,
 }
 
-fn answer<T>(answered: Result<Response<T>, Status>) -> Answer {
+fn answer<T>(answered: Result<T, Status>) -> Answer {
     if let Err(status) = &answered {
         println!("{status}");
     }
@@ -119,10 +118,11 @@ fn join_request(name: &str, secret: &str) -> v1::JoinRequest {
 async fn answers(channel: Channel, name: &str) -> [Answer; 7] {
     let domain = v1::Domain { name: format!("{name}.example"), ..v1::Domain::default() };
     let written = v1::PutDomainRequest { domain: Some(domain), create: true, options: None };
-    let (mut admin, mut join) = (AdminClient::new(channel.clone()), JoinClient::new(channel.clone()));
+    let admin = AdminClient::new(channel.clone());
+    let mut join = JoinClient::new(channel.clone());
     [
-        answer(admin.list_domains(v1::ListRequest::default()).await),
-        answer(admin.put_domain(written).await),
+        answer(admin.send(rpc::ListDomains, &v1::ListRequest::default()).await),
+        answer(admin.send(rpc::PutDomain, &written).await),
         answer(join.join(join_request(name, SECRET)).await),
         answer(join.join(join_request(name, "guess")).await),
         answer(FrontLinkClient::new(channel.clone()).report(v1::FrontReport::default()).await),
@@ -167,6 +167,14 @@ pub(super) struct Member {
 }
 
 impl Member {
+    /// A client of this user on the local socket.
+    fn on_socket(&self, uid: u32) -> AdminClient {
+        let identity = PeerIdentity::Local { uid };
+        let mut head = Request::new(());
+        head.extensions_mut().insert(PeerInfo { identity, from: "unix".to_owned(), key: String::new(), binding: None });
+        AdminClient::new(AdminServer::new(self.service.clone())).with_head(head)
+    }
+
     pub(super) async fn start(dir: &Path) -> Self {
         let now = OffsetDateTime::now_utc();
         let (authority, ca_key) = Authority::create("test", CLUSTER, now).unwrap();
@@ -462,19 +470,22 @@ async fn a_token_has_the_rights_of_its_role_until_it_is_removed() {
     let member = Member::start(dir.path()).await;
     member.admit("script", AdministratorRole::Viewer, false, "PHT1-secret").await;
     let with = |token: &str| {
-        let mut request = Request::new(v1::ListRequest::default());
-        request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
-        request
+        let mut head = Request::new(());
+        head.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
+        AdminClient::new(member.channel_of_nobody()).with_head(head)
     };
-    let mut client = AdminClient::new(member.channel_of_nobody());
-    assert_eq!(answer(client.list_domains(with("PHT1-secret")).await), Answer::Done);
-    assert_eq!(answer(client.list_domains(with("PHT1-guess")).await), Answer::Denied);
-    assert_eq!(answer(client.list_domains(with("")).await), Answer::Denied, "others have no token");
-    let mut removal = Request::new(v1::NameRequest { name: "script".to_owned(), options: None });
-    *removal.metadata_mut() = with("PHT1-secret").metadata().clone();
-    assert_eq!(answer(client.delete_administrator(removal).await), Answer::Denied, "a viewer changes nothing");
+    let all = v1::ListRequest::default();
+    assert_eq!(answer(with("PHT1-secret").send(rpc::ListDomains, &all).await), Answer::Done);
+    assert_eq!(answer(with("PHT1-guess").send(rpc::ListDomains, &all).await), Answer::Denied);
+    assert_eq!(answer(with("").send(rpc::ListDomains, &all).await), Answer::Denied, "others have no token");
+    let removal = v1::NameRequest { name: "script".to_owned(), options: None };
+    assert_eq!(
+        answer(with("PHT1-secret").send(rpc::DeleteAdministrator, &removal).await),
+        Answer::Denied,
+        "a viewer changes nothing"
+    );
     member.change(Change::DeleteAdministrator { name: "script".to_owned() }).await;
-    assert_eq!(answer(client.list_domains(with("PHT1-secret")).await), Answer::Denied);
+    assert_eq!(answer(with("PHT1-secret").send(rpc::ListDomains, &all).await), Answer::Denied);
     member.stop().await;
 }
 
@@ -483,14 +494,11 @@ async fn the_local_socket_is_for_root_and_for_who_runs_the_node() {
     let dir = tempfile::tempdir().unwrap();
     let member = Member::start(dir.path()).await;
     for (uid, expected) in [(0, Answer::Done), (OWN_UID, Answer::Done), (OWN_UID + 1, Answer::Denied)] {
-        let mut request = Request::new(v1::ListRequest::default());
-        request.extensions_mut().insert(PeerInfo {
-            identity: PeerIdentity::Local { uid },
-            from: "unix".to_owned(),
-            key: String::new(),
-            binding: None,
-        });
-        assert_eq!(answer(member.service.list_domains(request).await), expected, "user {uid}");
+        assert_eq!(
+            answer(member.on_socket(uid).send(rpc::ListDomains, &v1::ListRequest::default()).await),
+            expected,
+            "user {uid}"
+        );
     }
     member.stop().await;
 }
@@ -504,18 +512,15 @@ async fn a_message_that_waits_is_read_in_pieces_and_stays() {
 
     let read = |uid, id: &str| {
         let asked = v1::QueueReadRequest { id: id.to_owned(), ..v1::QueueReadRequest::default() };
-        let mut request = Request::new(asked);
-        request.extensions_mut().insert(PeerInfo {
-            identity: PeerIdentity::Local { uid },
-            from: "unix".to_owned(),
-            key: String::new(),
-            binding: None,
-        });
-        member.service.queue_read(request)
+        member.on_socket(uid).open(rpc::QueueRead, &asked)
     };
     // Reading a message leaves it in the queue.
     for _ in 0..2 {
-        let parts: Vec<_> = read(0, &id).await.unwrap().into_inner().map(Result::unwrap).collect().await;
+        let mut replies = read(0, &id).await.unwrap();
+        let mut parts = Vec::new();
+        while let Some(part) = replies.message().await.unwrap() {
+            parts.push(part);
+        }
         assert_eq!((parts[0].sender.as_str(), parts[0].size), ("scan@corp.example", message.len() as u64));
         assert_eq!(parts[0].recipients, ["a@p.example", "b@p.example"]);
         assert!(parts.iter().all(|part| part.data.len() <= CHUNK_BYTES));
@@ -539,14 +544,7 @@ async fn tracking_is_told_page_by_page_the_newest_messages_first() {
         let messages = Some(v1::LetterFilter { connector: "printers".to_owned(), ..v1::LetterFilter::default() });
         let asked =
             v1::MessageTraceRequest { letters: messages, limit: 1, in_pages: true, after, ..Default::default() };
-        let mut request = Request::new(asked);
-        request.extensions_mut().insert(PeerInfo {
-            identity: PeerIdentity::Local { uid: 0 },
-            from: "unix".to_owned(),
-            key: String::new(),
-            binding: None,
-        });
-        member.service.message_trace(request).await.unwrap().into_inner()
+        member.on_socket(0).send(rpc::MessageTrace, &asked).await.unwrap()
     };
     let (mut found, mut after) = (Vec::new(), HashMap::new());
     loop {
@@ -576,14 +574,7 @@ async fn a_damaged_message_keeps_no_other_from_being_sent_again() {
     let resend = async || {
         let (this_node_only, until_ms) = (true, i64::MAX);
         let asked = v1::MessageResendRequest { this_node_only, all: true, until_ms, ..Default::default() };
-        let mut request = Request::new(asked);
-        request.extensions_mut().insert(PeerInfo {
-            identity: PeerIdentity::Local { uid: 0 },
-            from: "unix".to_owned(),
-            key: String::new(),
-            binding: None,
-        });
-        member.service.message_resend(request).await.unwrap().into_inner()
+        member.on_socket(0).send(rpc::MessageResend, &asked).await.unwrap()
     };
     let reply = resend().await;
     assert_eq!((reply.changed, &reply.ids[..]), (2, &[ids[0].clone(), ids[2].clone()][..]));
@@ -638,11 +629,12 @@ async fn other_nodes_are_asked_while_our_own_queue_is_searched() {
         expires_at_ms: i64::MAX,
         created_by: "test".to_owned(),
     };
+    let silent_port = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let joins = Change::AddMember {
         token_id,
         secret_sha256,
         name: "n2".to_owned(),
-        rpc_address: "127.0.0.1:1".to_owned(),
+        rpc_address: silent_port.local_addr().unwrap().to_string(),
         services: Vec::new(),
         version: String::new(),
         http_address: String::new(),
@@ -654,15 +646,17 @@ async fn other_nodes_are_asked_while_our_own_queue_is_searched() {
         assert!(matches!(committed.outcome, Outcome::Applied { .. }), "{committed:?}");
     }
 
-    let (asked, everywhere) = (&Notify::new(), v1::QueueRequest::default());
+    let context = &member.context;
+    // It ends only after the question to n2, which marks n2 as silent.
     let search = async {
-        asked.notified().await;
+        let n2 = &crate::peers::others(context)[0];
+        while context.silent.call(n2, SOON, async { Ok(()) }).await.is_some() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         Ok::<_, QueueError>("found")
     };
-    let answers = ask_all(&member.context, &everywhere, search, |_| async move {
-        asked.notify_one();
-        Err::<Response<()>, _>(Status::unavailable("away"))
-    });
+    let everywhere = v1::QueueRequest::default();
+    let answers = crate::peers::hurried(ask_all(context, &everywhere, search, rpc::QueueList, &everywhere));
     let (found, came, unreachable) = tokio::time::timeout(SOON, answers).await.unwrap().unwrap();
     assert_eq!((found, came.len(), unreachable), (Some("found"), 0, vec!["n2".to_owned()]));
     member.stop().await;

@@ -5,7 +5,6 @@
 #[cfg(test)]
 mod access_tests;
 mod alerts;
-mod call_rights;
 mod cluster;
 mod config;
 pub mod console;

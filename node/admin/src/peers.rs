@@ -6,18 +6,21 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use posthouse_core::tls::was_refused;
 use posthouse_policy::state::{Member, MemberState};
 use posthouse_proto::problem::code;
-use posthouse_proto::v1::{self, admin_client::AdminClient, peer_client::PeerClient};
+use posthouse_proto::rpc::{self, AdminCall, AdminClient, Payload, Rpc};
+use posthouse_proto::v1::{self, peer_client::PeerClient};
 use tokio::time::Instant;
-use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 use super::context::Context;
 use super::problem::{not_found, said};
 
+/// Largest answer of another node.
+const REPLY_BYTES_MAX: usize = 64 << 20;
 /// Time limit for another node's answer.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for a question about the queue of a node that has handed it over.
@@ -99,88 +102,112 @@ pub(super) fn includes_us(context: &Context, node: &str) -> bool {
     node.is_empty() || node == context.node_name
 }
 
+/// A client of another member's admin service.
+pub(super) fn client(context: &Context, member: &Member) -> AdminClient {
+    AdminClient::new(context.dialer.channel(&member.rpc_address, &member.name)).with_reply_limit(REPLY_BYTES_MAX)
+}
+
+/// The answers to one request, the nodes without an answer, and the errors that some of these nodes returned.
+pub(super) type Answers<R> = (Vec<R>, Vec<String>, HashMap<String, String>);
+
+/// Selects nodes by name.
+pub(super) type Wanted<'a> = &'a (dyn Fn(&str) -> bool + Sync);
+
 /// Asks every other node, or only `node`, in parallel. Returns the answers and the nodes that did not answer.
-pub(super) async fn ask<T, F>(
+pub(super) async fn ask<Q: Payload, R: Payload>(
     context: &Context,
     node: &str,
-    call: impl Fn(AdminClient<Channel>) -> F,
-) -> (Vec<T>, Vec<String>)
-where
-    F: Future<Output = Result<Response<T>, Status>>,
-{
-    let (came, unreachable, _) = ask_some(context, |name| node.is_empty() || name == node, call).await;
+    rpc: Rpc<Q, R>,
+    request: &Q,
+) -> (Vec<R>, Vec<String>) {
+    let (came, unreachable, _) = ask_some(context, &|name| node.is_empty() || name == node, rpc, request).await;
     (came, unreachable)
 }
 
-/// Runs a test on this node and, unless the request says otherwise, on all others at the same time.
-pub(super) async fn test_everywhere<F>(
+/// The answers of the other nodes that come within `timeout`.
+pub(super) async fn ask_within<Q: Payload, R: Payload>(
     context: &Context,
+    timeout: Duration,
+    rpc: Rpc<Q, R>,
+    request: &Q,
+) -> Vec<R> {
+    decoded(ask_members(context, &|_| true, timeout, |_| false, rpc.call, request.encode_to_vec()).await).0
+}
+
+/// Runs a test on this node and, unless the request says otherwise, on all others at the same time.
+pub(super) async fn test_everywhere(
+    context: &Context,
+    rpc: Rpc<v1::TestRequest, v1::TestReply>,
     request: &v1::TestRequest,
     here: impl Future<Output = v1::TestReply>,
-    call: impl Fn(AdminClient<Channel>, v1::TestRequest) -> F,
-) -> v1::TestReply
-where
-    F: Future<Output = Result<Response<v1::TestReply>, Status>>,
-{
+) -> v1::TestReply {
     let asked = v1::TestRequest { this_node_only: true, ..request.clone() };
-    let others = ask_some(context, |_| !request.this_node_only, |client| call(client, asked.clone()));
-    let (mut reply, (came, unreachable, _)) = tokio::join!(here, others);
+    let wanted = |_: &str| !request.this_node_only;
+    let (mut reply, (came, unreachable, _)) = tokio::join!(here, ask_some(context, &wanted, rpc, &asked));
     reply.results.extend(came.into_iter().flat_map(|other| other.results));
     reply.results.sort_by(|one, other| one.node.cmp(&other.node));
     v1::TestReply { unreachable, ..reply }
 }
 
-/// Asks the nodes for which `wanted` is true. Returns the answers, the nodes without one, and the errors that some of
-/// those returned.
-pub(super) async fn ask_some<T, F>(
+/// Asks the other nodes for which `wanted` is true.
+pub(super) async fn ask_some<Q: Payload, R: Payload>(
     context: &Context,
-    wanted: impl Fn(&str) -> bool,
-    call: impl Fn(AdminClient<Channel>) -> F,
-) -> (Vec<T>, Vec<String>, HashMap<String, String>)
-where
-    F: Future<Output = Result<Response<T>, Status>>,
-{
-    ask_members(context, wanted, |_| false, call).await
+    wanted: Wanted<'_>,
+    rpc: Rpc<Q, R>,
+    request: &Q,
+) -> Answers<R> {
+    decoded(ask_members(context, wanted, NODE_TIMEOUT, |_| false, rpc.call, request.encode_to_vec()).await)
 }
 
 /// As [`ask_some`], about queued messages. A node that has handed over all of them need not answer.
-pub(super) async fn ask_queues<T, F>(
+pub(super) async fn ask_queues<Q: Payload, R: Payload>(
     context: &Context,
-    wanted: impl Fn(&str) -> bool,
-    call: impl Fn(AdminClient<Channel>) -> F,
-) -> (Vec<T>, Vec<String>, HashMap<String, String>)
-where
-    F: Future<Output = Result<Response<T>, Status>>,
-{
-    ask_members(context, wanted, Member::has_handed_over, call).await
+    wanted: Wanted<'_>,
+    rpc: Rpc<Q, R>,
+    request: &Q,
+) -> Answers<R> {
+    decoded(
+        ask_members(context, wanted, NODE_TIMEOUT, Member::has_handed_over, rpc.call, request.encode_to_vec()).await,
+    )
 }
 
-async fn ask_members<T, F>(
+/// Each answer comes with the name of its node.
+async fn ask_members(
     context: &Context,
-    wanted: impl Fn(&str) -> bool,
+    wanted: Wanted<'_>,
+    timeout: Duration,
     may_be_silent: fn(&Member) -> bool,
-    call: impl Fn(AdminClient<Channel>) -> F,
-) -> (Vec<T>, Vec<String>, HashMap<String, String>)
-where
-    F: Future<Output = Result<Response<T>, Status>>,
-{
+    call: AdminCall,
+    request: Vec<u8>,
+) -> Answers<(String, Bytes)> {
     let members: Vec<_> = others(context).into_iter().filter(|member| wanted(&member.name)).collect();
     let calls = members.iter().map(|member| {
-        let client = AdminClient::new(context.dialer.channel(&member.rpc_address, &member.name));
-        let timeout = if may_be_silent(member) { EMPTY_TIMEOUT } else { NODE_TIMEOUT };
-        context.silent.call(member, timeout, call(client.max_decoding_message_size(64 << 20)))
+        let timeout = if may_be_silent(member) { EMPTY_TIMEOUT } else { timeout };
+        context.silent.call(member, timeout, client(context, member).send_encoded(call, request.clone()))
     });
     let answers = join_all(calls).await;
     let (mut came, mut unreachable, mut errors) = (Vec::new(), Vec::new(), HashMap::new());
     for (member, answer) in members.into_iter().zip(answers) {
         match answer {
-            Some(Ok(reply)) => came.push(reply.into_inner()),
+            Some(Ok(reply)) => came.push((member.name, reply)),
             _ if may_be_silent(&member) => {}
             Some(Err(status)) => {
                 errors.extend(said(&status).map(|words| (member.name.clone(), words)));
                 unreachable.push(member.name);
             }
             None => unreachable.push(member.name),
+        }
+    }
+    (came, unreachable, errors)
+}
+
+/// A node whose answer cannot be read counts as unreachable.
+fn decoded<R: Payload>((encoded, mut unreachable, errors): Answers<(String, Bytes)>) -> Answers<R> {
+    let mut came = Vec::new();
+    for (node, reply) in encoded {
+        match rpc::decode(reply) {
+            Ok(reply) => came.push(reply),
+            Err(_) => unreachable.push(node),
         }
     }
     (came, unreachable, errors)

@@ -116,6 +116,11 @@ pub(super) fn bearer<T>(request: &Request<T>) -> Option<&str> {
     request.metadata().get("authorization")?.to_str().ok()?.strip_prefix("Bearer ").map(str::trim)
 }
 
+/// Whether the caller is known by the local socket alone.
+pub(super) fn is_local<T>(request: &Request<T>) -> bool {
+    matches!(peer(request).identity, PeerIdentity::Local { .. }) && bearer(request).is_none()
+}
+
 /// Who ran `sudo`, as the caller states it. It gives no right.
 fn sudo_user<T>(request: &Request<T>) -> Option<&str> {
     let name = request.metadata().get(posthouse_proto::SUDO_METADATA)?.to_str().ok()?;
@@ -185,8 +190,7 @@ pub(super) fn authorize<T>(context: &Context, request: &Request<T>, right: Right
         let cause = format!("{} is not an administrator of this cluster, or their access has ended", info.identity);
         return Err(reject("PH-AUTH-001", "not permitted", cause));
     };
-    if matches!(info.identity, PeerIdentity::Local { .. })
-        && bearer(request).is_none()
+    if is_local(request)
         && let Some(person) = sudo_user(request)
     {
         who = format!("{who} (sudo: {person})");

@@ -18,9 +18,9 @@ use posthouse_core::records::devices::LastMessage;
 use posthouse_outbound::fake::outbound;
 use posthouse_policy::state::AdministratorRole::{self as Role, Admin, Helpdesk, Operator, Viewer};
 use posthouse_policy::state::{Change, NewSignIn, SignIn, SignInKind};
-use posthouse_proto::ADMIN_CALLS;
 use posthouse_proto::json::JsonCall;
 use posthouse_proto::problem::code;
+use posthouse_proto::rpc::AdminCall;
 use posthouse_runtime::clock::now_ms;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -176,7 +176,7 @@ async fn each_call_needs_its_role_by_grpc_and_as_json() {
     let site = Site::start(dir.path()).await;
     let listed = CALLS.iter().flat_map(|(role, names)| names.split(' ').map(move |name| (name, *role)));
     let (mut listed, before) = (listed.collect::<BTreeMap<_, _>>(), site.last_change().await);
-    for name in ADMIN_CALLS {
+    for name in AdminCall::ALL.iter().map(|call| call.name()) {
         let lowest = listed.remove(name).unwrap_or_else(|| panic!("{name} has no role in CALLS"));
         let (call, tried) = (JsonCall::find(name), json!({"options": {"dry_run": true}}));
         let has_options = call.is_some_and(|call| (call.request)(tried.to_string().as_bytes()).is_ok());

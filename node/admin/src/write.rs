@@ -178,6 +178,16 @@ pub(super) async fn write(
     }
 }
 
+/// As [`write`], for a change that needs only the name of its object.
+pub(super) async fn write_by_name(
+    context: &Context,
+    actor: &Actor,
+    request: v1::NameRequest,
+    change: fn(String) -> Change,
+) -> Result<v1::WriteReply, Status> {
+    write(context, actor, request.options, change(request.name), vec![]).await
+}
+
 /// Waits until this node has all changes that were made before now, through any node. Returns whether it has them.
 pub(super) async fn catch_up(context: &Context, who: &str, from: &str) -> Result<bool, Status> {
     // An empty change commits after all earlier changes.

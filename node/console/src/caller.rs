@@ -10,7 +10,7 @@ use tower::util::BoxCloneSyncService;
 pub type Transport = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
 
 /// The lowest role that the service admits to a call. It is only shown; the service decides.
-pub type RoleOf = fn(posthouse_proto::AdminCall) -> &'static str;
+pub type RoleOf = fn(posthouse_proto::rpc::AdminCall) -> &'static str;
 
 /// For whom a call is made.
 #[derive(Clone, Copy, Debug)]

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, visitors_client::VisitorsClient};
 
 use crate::caller::Transport;
@@ -120,7 +121,7 @@ pub(crate) async fn sign_in(visit: &Visit) -> Result<Answer, Failure> {
 }
 
 pub(crate) async fn begin_oidc(visit: &Visit) -> Result<Answer, Failure> {
-    let begun = match visitors(visit).begin_oidc(visit.request(v1::BeginOidcRequest {}, false)).await {
+    let begun = match visitors(visit).begin_oidc(visit.request(v1::BeginOidcRequest {})).await {
         Ok(begun) => begun.into_inner(),
         Err(status) => return Ok(Answer::Page(form(visit, Some(&status.into())))),
     };
@@ -149,7 +150,7 @@ pub(crate) async fn finish_oidc(visit: &Visit) -> Result<Answer, Failure> {
 }
 
 async fn open_session(visit: &Visit, request: v1::SignInRequest, next: &str) -> Answer {
-    match visitors(visit).sign_in(visit.request(request, false)).await {
+    match visitors(visit).sign_in(visit.request(request)).await {
         Ok(reply) => {
             let (secret, next) = (&reply.get_ref().secret, own_path(next));
             let next = if next == "/" && is_new_cluster(visit, secret).await { "/setup" } else { next };
@@ -162,19 +163,19 @@ async fn open_session(visit: &Visit, request: v1::SignInRequest, next: &str) -> 
 /// Accepts an invitation for the visitor. Returns the cookie of the new session.
 pub(crate) async fn accept(visit: &Visit, invitation: &str, password: String) -> Result<String, Failure> {
     let link = invitation.rsplit('#').next().unwrap_or_default().to_owned();
-    let request = visit.request(v1::SignInRequest { link, password, ..Default::default() }, false);
+    let request = visit.request(v1::SignInRequest { link, password, ..Default::default() });
     Ok(set_cookie(visit, SESSION, &visitors(visit).sign_in(request).await?.get_ref().secret))
 }
 
 /// Whether the cluster has no route yet. `secret` is that of the new session.
 async fn is_new_cluster(visit: &Visit, secret: &str) -> bool {
-    let request = crate::visit::request(v1::ListRequest::default(), secret, visit.caller);
-    visit.admin().list_routes(request).await.is_ok_and(|reply| reply.get_ref().routes.is_empty())
+    let admin = crate::visit::admin(&visit.console, secret, visit.caller);
+    admin.send(rpc::ListRoutes, &v1::ListRequest::default()).await.is_ok_and(|reply| reply.routes.is_empty())
 }
 
 /// The browser forgets the session also if the cluster, without a leader, cannot end it.
 pub(crate) async fn sign_out(visit: &Visit) -> Result<Answer, Failure> {
-    let _ = visitors(visit).sign_out(visit.request(v1::SignOutRequest {}, false)).await;
+    let _ = visitors(visit).sign_out(visit.request(v1::SignOutRequest {})).await;
     Ok(Answer::Redirect("/sign-in".to_owned(), Some(set_cookie(visit, SESSION, ""))))
 }
 

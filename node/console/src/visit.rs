@@ -6,10 +6,11 @@ use futures_util::future::BoxFuture;
 use http::StatusCode;
 use maud::Markup;
 use posthouse_policy::state::{AdministratorRole, Task};
-use posthouse_proto::v1::{self, admin_client::AdminClient};
+use posthouse_proto::rpc::{self, AdminClient, Payload, Rpc};
+use posthouse_proto::v1;
 
 use crate::basics::Basics;
-use crate::caller::{Caller, Transport};
+use crate::caller::Caller;
 use crate::failure::Failure;
 use crate::params::Params;
 use crate::progress::Progress;
@@ -30,8 +31,6 @@ pub(crate) use handler;
 
 /// Rows of a list. More come behind a link.
 pub(crate) const ROWS: u32 = 50;
-/// The largest answer of the service: a thousand ranges of each of many connectors.
-pub(crate) const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 pub(crate) struct Visit {
     pub(crate) console: Console,
@@ -82,17 +81,6 @@ impl Page {
     }
 }
 
-/// Calls the admin service as the visitor, for a page that they wait for.
-macro_rules! call {
-    ($visit:expr, $method:ident, $request:expr) => {
-        async {
-            let (mut admin, request) = ($visit.admin(), $visit.request($request, true));
-            Ok::<_, $crate::failure::Failure>(admin.$method(request).await?.into_inner())
-        }
-    };
-}
-pub(crate) use call;
-
 /// A request with a bearer.
 pub(crate) fn request<T>(message: T, secret: &str, caller: Caller) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
@@ -103,17 +91,47 @@ pub(crate) fn request<T>(message: T, secret: &str, caller: Caller) -> tonic::Req
     request
 }
 
+/// A client of the admin service that calls with a bearer.
+pub(crate) fn admin(console: &Console, secret: &str, caller: Caller) -> AdminClient {
+    AdminClient::new(console.transport.clone()).with_head(request((), secret, caller))
+}
+
 pub(crate) fn role(name: &str) -> Option<Role> {
     Role::ALL.into_iter().find(|role| role.as_str() == name)
 }
 
 impl Visit {
-    pub(crate) fn admin(&self) -> AdminClient<Transport> {
-        AdminClient::new(self.console.transport.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+    /// Calls the admin service as the visitor, for a page that they wait for: slow nodes are named, and not awaited.
+    pub(crate) fn ask<Q: Payload, R: Payload>(
+        &self,
+        rpc: Rpc<Q, R>,
+        request: &Q,
+    ) -> impl Future<Output = Result<R, Failure>> + Send + use<Q, R> {
+        self.call(rpc, request, true)
     }
 
-    pub(crate) fn request<T>(&self, message: T, is_hurried: bool) -> tonic::Request<T> {
-        request(message, &self.secret, Caller { is_hurried, ..self.caller })
+    /// Calls the admin service as the visitor, for a change or a test, which waits for all nodes.
+    pub(crate) fn send<Q: Payload, R: Payload>(
+        &self,
+        rpc: Rpc<Q, R>,
+        request: &Q,
+    ) -> impl Future<Output = Result<R, Failure>> + Send + use<Q, R> {
+        self.call(rpc, request, false)
+    }
+
+    pub(crate) fn call<Q: Payload, R: Payload>(
+        &self,
+        rpc: Rpc<Q, R>,
+        request: &Q,
+        is_hurried: bool,
+    ) -> impl Future<Output = Result<R, Failure>> + Send + use<Q, R> {
+        let reply = admin(&self.console, &self.secret, Caller { is_hurried, ..self.caller }).send(rpc, request);
+        async { Ok(reply.await?) }
+    }
+
+    /// A request to the service `Visitors`.
+    pub(crate) fn request<T>(&self, message: T) -> tonic::Request<T> {
+        request(message, &self.secret, Caller { is_hurried: false, ..self.caller })
     }
 
     /// Whether a control for this role is worth showing. The service decides whether it works.
@@ -152,7 +170,7 @@ impl Visit {
     }
 
     pub(crate) async fn status(&self) -> Result<Arc<v1::ClusterStatusReply>, Failure> {
-        let call = call!(self, cluster_status, v1::ClusterStatusRequest::default());
+        let call = self.ask(rpc::ClusterStatus, &v1::ClusterStatusRequest::default());
         self.console.shared.status.get(self.visitor.revision, call).await
     }
 
@@ -168,13 +186,13 @@ impl Visit {
 
     async fn shape(&self, state: &str) -> Result<v1::QueueShapeReply, Failure> {
         let filter = Some(v1::QueueRequest { state: state.to_owned(), in_pages: true, ..Default::default() });
-        call!(self, queue_shape, v1::QueueShapeRequest { filter, by: "domain".to_owned(), counts_once: false }).await
+        self.ask(rpc::QueueShape, &v1::QueueShapeRequest { filter, by: "domain".to_owned(), counts_once: false }).await
     }
 
     /// The first refused devices, and the totals of all devices.
     pub(crate) async fn refused_devices(&self) -> Result<Arc<v1::ListDevicesReply>, Failure> {
         let request = v1::ListDevicesRequest { state: "refused".to_owned(), limit: ROWS, ..Default::default() };
-        self.console.shared.refused_devices.get(self.visitor.revision, call!(self, list_devices, request)).await
+        self.console.shared.refused_devices.get(self.visitor.revision, self.ask(rpc::ListDevices, &request)).await
     }
 
     /// The steps of the setup as they are now.
@@ -190,19 +208,19 @@ impl Visit {
 
     async fn setup_steps(&self) -> Result<v1::SetupStatusReply, Failure> {
         let (mut reply, basics) =
-            tokio::try_join!(call!(self, setup_status, v1::SetupStatusRequest {}), self.basics())?;
+            tokio::try_join!(self.ask(rpc::SetupStatus, &v1::SetupStatusRequest {}), self.basics())?;
         reply.steps.insert(0, basics.step());
         Ok(reply)
     }
 
     pub(crate) async fn basics(&self) -> Result<Basics, Failure> {
-        let people = call!(self, list_administrators, v1::ListRequest::default()).await?.administrators;
-        let settings = call!(self, list_settings, v1::ListRequest::default()).await?;
+        let people = self.ask(rpc::ListAdministrators, &v1::ListRequest::default()).await?.administrators;
+        let settings = self.ask(rpc::ListSettings, &v1::ListRequest::default()).await?;
         Ok(Basics::of(&self.visitor, &people, &settings))
     }
 
     pub(crate) async fn connectors(&self) -> Result<Vec<v1::Connector>, Failure> {
-        Ok(call!(self, list_connectors, v1::ListRequest::default()).await?.connectors)
+        Ok(self.ask(rpc::ListConnectors, &v1::ListRequest::default()).await?.connectors)
     }
 
     pub(crate) async fn connector(&self, name: &str) -> Result<v1::Connector, Failure> {
@@ -211,14 +229,14 @@ impl Visit {
     }
 
     pub(crate) async fn login(&self, user: &str) -> Result<v1::Credential, Failure> {
-        let all = call!(self, list_credentials, v1::ListRequest::default()).await?.credentials;
+        let all = self.ask(rpc::ListCredentials, &v1::ListRequest::default()).await?.credentials;
         all.into_iter()
             .find(|login| login.user.eq_ignore_ascii_case(user))
             .ok_or_else(|| Failure::not_found("login", user))
     }
 
     pub(crate) async fn route(&self, name: &str) -> Result<v1::Route, Failure> {
-        let all = call!(self, list_routes, v1::ListRequest::default()).await?.routes;
+        let all = self.ask(rpc::ListRoutes, &v1::ListRequest::default()).await?.routes;
         all.into_iter().find(|route| route.name == name).ok_or_else(|| Failure::not_found("route", name))
     }
 }

@@ -1,6 +1,7 @@
 //! The end of the setup: a context for the person who called it, and what to do next.
 
 use posthouse_policy::advice::{CommandLine, command};
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use super::error::{Obstacle, Result};
@@ -34,16 +35,16 @@ pub(super) async fn finish(machine: &mut Machine, node: &mut Process, report: &R
     }
 
     let request = v1::CreateJoinTokenRequest { uses: FURTHER_MACHINES, options: options(), ..Default::default() };
-    let token = node.admin.create_join_token(request).await?.into_inner().token;
+    let token = node.admin.send(rpc::CreateJoinToken, &request).await?.token;
     let join = command!("sudo posthouse setup --join", token);
     print(format!("\nFor failover, run this line on two more machines within an hour. Keep it secret:\n\n  {join}"));
 
     let request =
         v1::CreateConsoleLinkRequest { user: FIRST_ADMINISTRATOR.to_owned(), options: options(), ..Default::default() };
-    match node.admin.create_console_link(request).await {
+    match node.admin.send(rpc::CreateConsoleLink, &request).await {
         Ok(link) => print(format!(
             "\nFinish in the browser. The link works once, within 5 minutes:\n\n  {}\n\nFor a new link: {}",
-            link.into_inner().url,
+            link.url,
             command!("sudo posthousectl console --user", FIRST_ADMINISTRATOR)
         )),
         // That administrator may have been removed since.
@@ -79,7 +80,7 @@ async fn new_context(login: &str, machine: &Machine, node: &mut Process) -> Resu
     let plain: String =
         login.chars().map(|c| if c.is_ascii_alphanumeric() || "._".contains(c) { c } else { '-' }).collect();
     let name = if machine.is_founding { FIRST_ADMINISTRATOR.to_owned() } else { format!("{plain}@{}", machine.name) };
-    let people = node.admin.list_administrators(v1::ListRequest::default()).await?.into_inner().administrators;
+    let people = node.admin.send(rpc::ListAdministrators, &v1::ListRequest::default()).await?.administrators;
     let create = people.iter().all(|person| person.name != name);
     let role = if create { "admin".to_owned() } else { String::new() };
     let request = v1::PutAdministratorRequest {
@@ -90,7 +91,7 @@ async fn new_context(login: &str, machine: &Machine, node: &mut Process) -> Resu
         options: options(),
         ..Default::default()
     };
-    let issued = node.admin.put_administrator(request).await?.into_inner();
+    let issued = node.admin.send(rpc::PutAdministrator, &request).await?;
 
     let context = serde_json::json!({
         "cluster": issued.cluster,

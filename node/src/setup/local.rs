@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use posthouse_proto::v1::{self, admin_client::AdminClient, local_client::LocalClient};
+use posthouse_proto::rpc::{self, AdminClient};
+use posthouse_proto::v1::{self, local_client::LocalClient};
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
 
@@ -21,7 +22,7 @@ pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(45);
 pub(super) struct Process {
     pub local: LocalClient<Channel>,
     /// Only a node serves it.
-    pub admin: AdminClient<Channel>,
+    pub admin: AdminClient,
 }
 
 impl Process {
@@ -47,21 +48,23 @@ impl Process {
     }
 
     pub(super) async fn status(&mut self) -> Result<v1::ClusterStatusReply> {
-        Ok(self.admin.cluster_status(v1::ClusterStatusRequest::default()).await?.into_inner())
+        Ok(self.admin.send(rpc::ClusterStatus, &v1::ClusterStatusRequest::default()).await?)
     }
 
     pub(super) async fn fronts(&mut self) -> Result<Vec<v1::Front>> {
-        Ok(self.admin.list_fronts(v1::ListRequest::default()).await?.into_inner().fronts)
+        Ok(self.admin.send(rpc::ListFronts, &v1::ListRequest::default()).await?.fronts)
     }
 
     pub(super) async fn setting(&mut self, key: &str) -> Result<String> {
-        let settings = self.admin.list_settings(v1::ListRequest::default()).await?.into_inner().settings;
+        let settings = self.admin.send(rpc::ListSettings, &v1::ListRequest::default()).await?.settings;
         Ok(settings.into_iter().find(|setting| setting.key == key).map(|setting| setting.value).unwrap_or_default())
     }
 
     pub(super) async fn set(&mut self, key: &str, value: String) -> Result<()> {
         let values = vec![v1::SettingValue { key: key.to_owned(), value: Some(value) }];
-        self.admin.set_settings(v1::SetSettingsRequest { values, options: options(), ..Default::default() }).await?;
+        self.admin
+            .send(rpc::SetSettings, &v1::SetSettingsRequest { values, options: options(), ..Default::default() })
+            .await?;
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use posthouse_core::pki::{Identity, random, sha256_hex};
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -215,14 +216,16 @@ async fn make_room_for_front(plan: &Plan, name: &str, node: &mut Process, report
         let is_at = |address: IpAddr| front.source_addresses.contains(&address.to_string());
         let has_moved = front.name == name && front.report.is_none() && !is_at(plan.machine.address);
         if has_moved || replaced.is_some_and(is_at) {
-            node.admin.remove_front(v1::NameRequest { name: front.name.clone(), options: options() }).await?;
+            node.admin
+                .send(rpc::RemoveFront, &v1::NameRequest { name: front.name.clone(), options: options() })
+                .await?;
             report.changed(format!("removed the front {} of the lost machine", front.name));
             must_allow = true;
         }
     }
     if must_allow {
         node.admin
-            .allow_again(v1::AllowAgainRequest { name: name.to_owned(), is_front: true, options: options() })
+            .send(rpc::AllowAgain, &v1::AllowAgainRequest { name: name.to_owned(), is_front: true, options: options() })
             .await?;
     }
     Ok(())

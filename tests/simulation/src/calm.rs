@@ -89,7 +89,7 @@ impl Calm {
         {
             reach::ends_when_healed(reach::begins(host.number, Effect::Forgets), slice::from_ref(host));
             let request = v1::RemoveNodeRequest { node: host.name.clone(), force: true, ..Default::default() };
-            let is_removed = admin!(world, member, remove_node, request).is_ok();
+            let is_removed = admin!(world, member, RemoveNode, request).is_ok();
             self.wait_for(CLEAN_MS, |status| self.clean(status)).await;
             must_join = is_removed && world.plan.has_secret && host.machine.state().drive.raft.fails_writes();
         }

@@ -15,6 +15,7 @@ use posthouse_client::parse::{self, Expiry};
 use posthouse_client::range_list;
 use posthouse_policy::advice::{WarningKind, command};
 use posthouse_policy::state::HISTORY_OBJECTS_MAX;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     AddAllowlistEntriesRequest, AllowlistEntry, ChangeConfigurationRequest, ConfigurationChange,
     ConfigurationChangeResult, LintAllowlistRequest, ListAllowlistEntriesReply, ListAllowlistEntriesRequest,
@@ -162,7 +163,7 @@ async fn find(console: &Console, ip: String) -> Result<Exit, Failure> {
 async fn lint(console: &Console, name: String) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
     let request = LintAllowlistRequest { connector: name.clone(), ..Default::default() };
-    let reply = match client.read(async |mut admin| admin.lint_allowlist(request.clone()).await).await {
+    let reply = match client.read(rpc::LintAllowlist, &request).await {
         Ok(reply) => reply,
         Err(failure) => return Err(suggest(CONNECTOR, failure, &name, lookup::names(&mut client)).await),
     };
@@ -274,7 +275,7 @@ async fn try_all(
             ..Default::default()
         };
         client.set_timeout(console.global.timeout.max(TRIAL_TIME));
-        let reply = client.read(async |mut admin| admin.change_configuration(request.clone()).await).await;
+        let reply = client.read(rpc::ChangeConfiguration, &request).await;
         client.set_timeout(console.global.timeout);
         for ConfigurationChangeResult { write, problem } in reply?.results {
             if let Some(problem) = problem {
@@ -363,7 +364,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
     let mut done = 0;
     for batch in ranges.chunks(batch_size).filter(|_| !is_done) {
         let request = request(batch, done == 0);
-        let reply = match client.write(async |mut admin| admin.add_allowlist_entries(request.clone()).await).await {
+        let reply = match client.write(rpc::AddAllowlistEntries, &request).await {
             Ok(reply) => reply,
             Err(failure) => {
                 let failure = suggest(CONNECTOR, failure, &args.connector, lookup::names(&mut client)).await;
@@ -431,12 +432,12 @@ async fn remove(args: RemoveArgs, console: &Console) -> Result<Exit, Failure> {
         let mut trial = request.clone();
         trial.options.get_or_insert_default().dry_run = true;
         // A refusal is reported by the change itself.
-        if let Ok(tried) = client.write(async |mut admin| admin.remove_allowlist_entries(trial.clone()).await).await {
+        if let Ok(tried) = client.write(rpc::RemoveAllowlistEntries, &trial).await {
             let what = format!("removing {} from connector \"{}\"", counted(&ranges), args.connector);
             confirm_gains(console, &tried, &what)?;
         }
     }
-    let reply = client.write(async |mut admin| admin.remove_allowlist_entries(request.clone()).await).await;
+    let reply = client.write(rpc::RemoveAllowlistEntries, &request).await;
     match reply {
         Ok(reply) => {
             let mut deed = Deed::new("allowlist-remove", "connector", &args.connector, "removed");

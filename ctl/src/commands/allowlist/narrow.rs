@@ -4,6 +4,7 @@
 use clap::Args;
 use jiff::Timestamp;
 use posthouse_client::parse::{self, Expiry};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{NarrowAllowlistEntryReply, NarrowAllowlistEntryRequest, NarrowedAddress};
 use serde_json::json;
 
@@ -117,7 +118,7 @@ async fn call(
     client: &mut Client,
     request: &NarrowAllowlistEntryRequest,
 ) -> Result<NarrowAllowlistEntryReply, Failure> {
-    match client.write(async |mut admin| admin.narrow_allowlist_entry(request.clone()).await).await {
+    match client.write(rpc::NarrowAllowlistEntry, request).await {
         Ok(reply) => Ok(reply),
         Err(failure) => Err(suggest(CONNECTOR, failure, &request.connector, lookup::names(client)).await),
     }

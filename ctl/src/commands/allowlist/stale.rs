@@ -8,6 +8,7 @@ use clap::Args;
 use jiff::Timestamp;
 use posthouse_client::messages::{gaps_in_words, is_local_gap};
 use posthouse_client::parse::grouped;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     AllowlistEntry, ListAllowlistEntriesReply, ListAllowlistEntriesRequest, RemoveAllowlistEntriesRequest, UsageScope,
     WriteOptions, WriteReply,
@@ -222,7 +223,7 @@ async fn change(
                 ranges: batch.to_vec(),
                 options: Some(options.clone()),
             };
-            let reply = client.write(async |mut admin| admin.remove_allowlist_entries(request.clone()).await).await?;
+            let reply = client.write(rpc::RemoveAllowlistEntries, &request).await?;
             sum.revision = reply.revision;
             sum.changed |= reply.changed;
             sum.gains.extend(reply.gains);

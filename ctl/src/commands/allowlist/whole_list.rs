@@ -3,6 +3,7 @@
 
 use posthouse_policy::advice::Warning;
 use posthouse_policy::connector::{GrantedRight, PermissionGroup, ReceiveConnector, RemoteIpRange, open_relay_guard};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListAllowlistEntriesRequest, ListRequest};
 
 use crate::client::Client;
@@ -22,7 +23,7 @@ pub(super) async fn guard(
 ) -> Result<Option<Warning>, Failure> {
     let connectors = lookup::connectors(client).await?.connectors;
     let is_relaying = connectors.iter().any(|connector| connector.name == name && connector.relay == "external");
-    let settings = client.read(async |mut admin| admin.list_settings(ListRequest::default()).await).await?.settings;
+    let settings = client.read(rpc::ListSettings, &ListRequest::default()).await?.settings;
     let limit = settings.iter().find(|setting| setting.key == "relay_addresses_max");
     let Some(limit) = limit.and_then(|limit| limit.value.parse().ok()).filter(|_| is_relaying) else { return Ok(None) };
 

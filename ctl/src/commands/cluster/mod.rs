@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use posthouse_client::parse;
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     ClusterStatusReply, CreateJoinTokenRequest, InitClusterReply, InitClusterRequest, JoinToken, ListRequest,
     NameRequest, WriteReply,
@@ -288,7 +289,7 @@ async fn create_token(args: CreateArgs, console: &Console) -> Result<Exit, Failu
         options: Some(args.write.options(false)),
     };
     let mut client = console.client().await?;
-    let reply = client.write(async |mut admin| admin.create_join_token(request.clone()).await).await?;
+    let reply = client.write(rpc::CreateJoinToken, &request).await?;
     if args.write.dry_run {
         let written = WriteReply { revision: reply.revision, changed: true, dry_run: true, ..WriteReply::default() };
         let deed = Deed::new("cluster-join-token-create", JOIN_TOKEN.name, role, "created");
@@ -323,12 +324,12 @@ async fn create_token(args: CreateArgs, console: &Console) -> Result<Exit, Failu
 }
 
 async fn tokens(client: &mut Client) -> Result<Vec<JoinToken>, Failure> {
-    Ok(client.read(async |mut admin| admin.list_join_tokens(ListRequest::default()).await).await?.tokens)
+    Ok(client.read(rpc::ListJoinTokens, &ListRequest::default()).await?.tokens)
 }
 
 async fn list_tokens(console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
-    let reply = client.read(async |mut admin| admin.list_join_tokens(ListRequest::default()).await).await?;
+    let reply = client.read(rpc::ListJoinTokens, &ListRequest::default()).await?;
     console.out.list("cluster-join-token-list", &reply, "tokens", "id", || {
         let mut rows = Rows::new(&["ID", "ROLE", ">USES LEFT", "EXPIRES", "CREATED BY"]);
         for token in &reply.tokens {
@@ -348,7 +349,7 @@ async fn list_tokens(console: &Console) -> Result<Exit, Failure> {
 async fn revoke_token(args: RevokeArgs, console: &Console) -> Result<Exit, Failure> {
     let request = NameRequest { name: args.id.clone(), options: Some(args.write.options(false)) };
     let mut client = console.client().await?;
-    match client.write(async |mut admin| admin.revoke_join_token(request.clone()).await).await {
+    match client.write(rpc::RevokeJoinToken, &request).await {
         Ok(reply) => {
             let deed = Deed::new("cluster-join-token-revoke", JOIN_TOKEN.name, &args.id, "revoked");
             finish(console, &mut client, &args.write, reply, deed).await

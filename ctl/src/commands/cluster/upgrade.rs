@@ -1,6 +1,7 @@
 //! The two ends of a rolling upgrade: the order in which to upgrade the nodes, and enabling the new features.
 
 use clap::{Args, Subcommand};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ClusterStatusReply, FinishUpgradeReply, FinishUpgradeRequest, Member};
 use serde_json::json;
 
@@ -35,7 +36,7 @@ pub(in crate::commands) async fn run(command: UpgradeCommand, console: &Console)
     let UpgradeCommand::Finish(FinishArgs { force, write }) = command;
     let mut client = console.client().await?;
     let request = FinishUpgradeRequest { force, options: Some(write.options(false)) };
-    let reply = client.write(async |mut admin| admin.finish_upgrade(request.clone()).await).await?;
+    let reply = client.write(rpc::FinishUpgrade, &request).await?;
     let FinishUpgradeReply { written, level, features } = reply;
     let mut deed = Deed::new("cluster-upgrade-finish", "feature level", &level.to_string(), "enabled");
     deed.more = features.iter().map(|feature| format!("  new: {feature}\n")).collect();

@@ -7,6 +7,7 @@ use clap::Args;
 use jiff::Timestamp;
 use posthouse_client::parse::{self, grouped};
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{Connector, LeniencySwitch, LeniencyUse, ListLenienciesRequest};
 use serde_json::json;
 
@@ -59,7 +60,7 @@ pub(crate) async fn run(args: LenienciesArgs, console: &Console) -> Result<Exit,
     let mut client = console.client().await?;
     let name = args.name.unwrap_or_default();
     let request = ListLenienciesRequest { connector: name.clone(), ..ListLenienciesRequest::default() };
-    let mut reply = match client.read(async |mut admin| admin.list_leniencies(request.clone()).await).await {
+    let mut reply = match client.read(rpc::ListLeniencies, &request).await {
         Ok(reply) => reply,
         Err(failure) => return Err(suggest(CONNECTOR, failure, &name, names(&mut client)).await),
     };

@@ -1,6 +1,7 @@
 //! `connector test`, which asks for a decision without sending mail, and `connector overlaps`.
 
 use clap::Args;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ConnectorOverlapsRequest, ExplainIpRequest};
 
 use super::lookup::{CONNECTOR, find, names};
@@ -77,7 +78,7 @@ pub(crate) async fn test(args: TestArgs, console: &Console) -> Result<Exit, Fail
         tls: args.tls,
         ..ExplainIpRequest::default()
     };
-    let reply = client.read(async |mut admin| admin.explain_ip(request.clone()).await).await?;
+    let reply = client.read(rpc::ExplainIp, &request).await?;
     let takes = reply.connector == args.name;
     if console.out.format.is_json() {
         console.out.json("connector-test", &reply)?;
@@ -99,8 +100,7 @@ pub(crate) async fn test(args: TestArgs, console: &Console) -> Result<Exit, Fail
 
 pub(crate) async fn overlaps(console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
-    let reply =
-        client.read(async |mut admin| admin.connector_overlaps(ConnectorOverlapsRequest::default()).await).await?;
+    let reply = client.read(rpc::ConnectorOverlaps, &ConnectorOverlapsRequest::default()).await?;
     console.out.list("connector-overlaps", &reply, "overlaps", "inner_range", || {
         let mut rows = Rows::new(&["CONNECTOR", "RANGE", "INSIDE", "OF CONNECTOR", "+BIND", "EFFECT"]);
         for found in &reply.overlaps {

@@ -1,5 +1,6 @@
 //! Reads the receive connectors of the cluster.
 
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{Connector, ListConnectorsReply, ListRequest};
 
 use crate::client::Client;
@@ -13,7 +14,7 @@ pub(crate) const CONNECTOR: Noun = Noun { name: "connector", missing: "PH-CONN-0
 /// # Errors
 /// When the cluster does not answer.
 pub(crate) async fn connectors(client: &mut Client) -> Result<ListConnectorsReply, Failure> {
-    client.read(async |mut admin| admin.list_connectors(ListRequest::default()).await).await
+    client.read(rpc::ListConnectors, &ListRequest::default()).await
 }
 
 /// All connectors, with when they were last used.
@@ -21,7 +22,7 @@ pub(crate) async fn connectors(client: &mut Client) -> Result<ListConnectorsRepl
 /// # Errors
 /// When the cluster does not answer.
 pub(super) async fn with_usage(client: &mut Client) -> Result<ListConnectorsReply, Failure> {
-    client.read(async |mut admin| admin.list_connectors(ListRequest { with_usage: true }).await).await
+    client.read(rpc::ListConnectors, &ListRequest { with_usage: true }).await
 }
 
 /// The names of all connectors, for suggestions.

@@ -16,6 +16,7 @@ use posthouse_client::parse::grouped;
 use posthouse_client::shortcuts::Template;
 use posthouse_policy::advice::command;
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{Connector, ListConnectorsReply, NameRequest, PutConnectorRequest};
 
 use super::shared::dropped;
@@ -161,7 +162,7 @@ async fn create(mut args: CreateArgs, console: &Console) -> Result<Exit, Failure
         if !args.write.dry_run && !console.global.yes {
             let mut trial = request.clone();
             trial.options.get_or_insert_default().dry_run = true;
-            let tried = client.write(async |mut admin| admin.put_connector(trial.clone()).await).await?;
+            let tried = client.write(rpc::PutConnector, &trial).await?;
             wizard.decide(&tried.warnings)?;
         }
     }
@@ -267,7 +268,7 @@ async fn ask_first(
         return Ok(());
     }
     // A refusal is reported by the change itself.
-    match client.write(async |mut admin| admin.put_connector(trial.clone()).await).await {
+    match client.write(rpc::PutConnector, &trial).await {
         Ok(tried) => confirm_gains(console, &tried, what),
         Err(_) => Ok(()),
     }
@@ -280,7 +281,7 @@ async fn put(
     write: &WriteFlags,
     deed: Deed,
 ) -> Result<Exit, Failure> {
-    match client.write(async |mut admin| admin.put_connector(request.clone()).await).await {
+    match client.write(rpc::PutConnector, &request).await {
         Ok(reply) => finish(console, client, write, reply, deed).await,
         Err(failure) => {
             let name = request.connector.map(|connector| connector.name).unwrap_or_default();
@@ -298,7 +299,7 @@ async fn delete(args: NamedArgs, console: &Console) -> Result<Exit, Failure> {
         let what = format!("deleting connector \"{name}\"");
         let mut trial = request.clone();
         trial.options.get_or_insert_default().dry_run = true;
-        let tried = match client.write(async |mut admin| admin.delete_connector(trial.clone()).await).await {
+        let tried = match client.write(rpc::DeleteConnector, &trial).await {
             Ok(tried) => tried,
             Err(failure) => return Err(suggest(CONNECTOR, failure, &name, names(&mut client)).await),
         };
@@ -308,7 +309,7 @@ async fn delete(args: NamedArgs, console: &Console) -> Result<Exit, Failure> {
             confirm_gains(console, &tried, &what)?;
         }
     }
-    match client.write(async |mut admin| admin.delete_connector(request.clone()).await).await {
+    match client.write(rpc::DeleteConnector, &request).await {
         Ok(reply) => {
             let deed = Deed::new("connector-delete", "connector", &name, "deleted");
             finish(console, &mut client, &write, reply, deed).await

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use posthouse_client::setting_flags::Given;
 use posthouse_policy::credential::Directory as StoredDirectory;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     Directory, DirectoryAccount, DirectoryAccountsRequest, ListRequest, NameRequest, PutDirectoryRequest,
     TestChangeRequest, TestRequest,
@@ -95,7 +96,7 @@ pub(crate) async fn run(command: DirectoryCommand, console: &Console) -> Result<
     client.set_timeout(console.global.timeout + SERVERS_TIME);
     let (write, reply, deed) = match command {
         DirectoryCommand::List | DirectoryCommand::Show { .. } => {
-            let reply = client.read(async |mut admin| admin.list_directories(ListRequest::default()).await).await?;
+            let reply = client.read(rpc::ListDirectories, &ListRequest::default()).await?;
             match command {
                 DirectoryCommand::Show { name } => {
                     console.out.show(
@@ -110,12 +111,12 @@ pub(crate) async fn run(command: DirectoryCommand, console: &Console) -> Result<
         }
         DirectoryCommand::Test { name } => {
             let request = TestRequest { name, this_node_only: false };
-            let reply = client.write(async |mut admin| admin.test_directory(request.clone()).await).await?;
+            let reply = client.write(rpc::TestDirectory, &request).await?;
             return tested::print(console, "directory-test", &reply);
         }
         DirectoryCommand::Accounts { name } => {
             let request = DirectoryAccountsRequest { directory: name, ..Default::default() };
-            let reply = client.read(async |mut admin| admin.list_directory_accounts(request.clone()).await).await?;
+            let reply = client.read(rpc::ListDirectoryAccounts, &request).await?;
             console.out.list("directory-accounts", &reply, "accounts", "user", || account_rows(&reply.accounts))?;
             return Ok(Exit::Done);
         }
@@ -133,7 +134,7 @@ pub(crate) async fn run(command: DirectoryCommand, console: &Console) -> Result<
                 )
                 .await;
             }
-            let reply = client.write(async |mut admin| admin.put_directory(request.clone()).await).await?;
+            let reply = client.write(rpc::PutDirectory, &request).await?;
             let (schema, done) = if create { ("directory-add", "added") } else { ("directory-set", "changed") };
             (args.write.clone(), reply, Deed::new(schema, DIRECTORY.name, &args.name, done))
         }
@@ -149,11 +150,11 @@ pub(crate) async fn run(command: DirectoryCommand, console: &Console) -> Result<
                 deed.object = format!("the accounts of directory \"{name}\"");
             }
             let request = DirectoryAccountsRequest { directory: name, account, options: Some(write.options(false)) };
-            (write, client.write(async |mut admin| admin.forget_directory_accounts(request.clone()).await).await?, deed)
+            (write, client.write(rpc::ForgetDirectoryAccounts, &request).await?, deed)
         }
         DirectoryCommand::Remove { name, write } => {
             let request = NameRequest { name, options: Some(write.options(false)) };
-            let reply = client.write(async |mut admin| admin.delete_directory(request.clone()).await).await?;
+            let reply = client.write(rpc::DeleteDirectory, &request).await?;
             (write, reply, Deed::new("directory-remove", DIRECTORY.name, &request.name, "removed"))
         }
     };

@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 use posthouse_client::parse;
 use posthouse_policy::advice::command;
 use posthouse_policy::credential::Credential as StoredCredential;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     Credential, ListCredentialsReply, ListRequest, NameRequest, PutCredentialReply, PutCredentialRequest, StringList,
     TestCredentialRequest,
@@ -211,7 +212,7 @@ async fn test(args: TestArgs, console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
     client.set_timeout(console.global.timeout + directory::SERVERS_TIME);
     let request = TestCredentialRequest { user: user.clone(), password, source, connector };
-    let reply = match client.read(async |mut admin| admin.test_credential(request.clone()).await).await {
+    let reply = match client.read(rpc::TestCredential, &request).await {
         Ok(reply) => reply,
         Err(failure) => return Err(suggest(CREDENTIAL, failure, &user, names(&mut client)).await),
     };
@@ -236,12 +237,12 @@ async fn test(args: TestArgs, console: &Console) -> Result<Exit, Failure> {
 }
 
 async fn credentials(client: &mut Client) -> Result<ListCredentialsReply, Failure> {
-    client.read(async |mut admin| admin.list_credentials(ListRequest::default()).await).await
+    client.read(rpc::ListCredentials, &ListRequest::default()).await
 }
 
 /// All credentials with their last use on every node.
 async fn with_usage(client: &mut Client) -> Result<ListCredentialsReply, Failure> {
-    client.read(async |mut admin| admin.list_credentials(ListRequest { with_usage: true }).await).await
+    client.read(rpc::ListCredentials, &ListRequest { with_usage: true }).await
 }
 
 async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {
@@ -256,7 +257,7 @@ async fn put(
 ) -> Result<Exit, Failure> {
     let user = request.credential.as_ref().map(|credential| credential.user.clone()).unwrap_or_default();
     let mut client = console.client().await?;
-    let reply = client.write(async |mut admin| admin.put_credential(request.clone()).await).await;
+    let reply = client.write(rpc::PutCredential, &request).await;
     let PutCredentialReply { write: written, generated_password } = match reply {
         Ok(reply) => reply,
         Err(failure) => return Err(suggest(CREDENTIAL, failure, &user, names(&mut client)).await),
@@ -285,7 +286,7 @@ async fn delete(args: NamedArgs, console: &Console) -> Result<Exit, Failure> {
     let NamedArgs { user, write } = args;
     let mut client = console.client().await?;
     let request = NameRequest { name: user.clone(), options: Some(write.options(false)) };
-    match client.write(async |mut admin| admin.delete_credential(request.clone()).await).await {
+    match client.write(rpc::DeleteCredential, &request).await {
         Ok(reply) => {
             let deed = Deed::new("credential-delete", CREDENTIAL.name, &user, "deleted");
             finish(console, &mut client, &write, reply, deed).await

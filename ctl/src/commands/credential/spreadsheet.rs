@@ -8,6 +8,7 @@ use posthouse_client::setting_flags::{invalid, keys};
 use posthouse_client::time_zone;
 use posthouse_policy::credential::{CREATED_MAX, Credential};
 use posthouse_policy::setting::{Kind, Record};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{CreateCredentialsRequest, ListRequest, PutCredentialRequest};
 use serde_json::{Value, json};
 
@@ -39,7 +40,7 @@ pub(super) async fn create(path: &Path, args: &CreateArgs, console: &Console) ->
     let file = args.out.as_deref().map(NewFile::create).transpose()?;
     let mut client = console.client().await?;
     if args.skip_existing {
-        let listed = client.read(async |mut admin| admin.list_credentials(ListRequest::default()).await).await?;
+        let listed = client.read(rpc::ListCredentials, &ListRequest::default()).await?;
         let known: BTreeSet<_> = listed.credentials.into_iter().map(|one| one.user).collect();
         credentials.retain(|one| !known.contains(&Credential::canonical_user(user(one))));
         sheet.note(&format!("logins that exist, and stay as they are: {}", rows.len() - credentials.len()));
@@ -47,7 +48,7 @@ pub(super) async fn create(path: &Path, args: &CreateArgs, console: &Console) ->
     let users: Vec<String> = credentials.iter().map(|one| user(one).to_owned()).collect();
     let request = CreateCredentialsRequest { credentials, options: Some(args.write.options(false)) };
     client.set_timeout(console.global.timeout.max(HASHING_TIME));
-    let reply = client.write(async |mut admin| admin.create_credentials(request.clone()).await).await?;
+    let reply = client.write(rpc::CreateCredentials, &request).await?;
     let written = reply.write.unwrap_or_default();
     let passwords =
         reply.generated_passwords.into_iter().map(|password| if written.dry_run { String::new() } else { password });

@@ -10,6 +10,7 @@ use posthouse_client::advice::{command_of, new_sender};
 use posthouse_client::parse;
 use posthouse_policy::connector::{CandidateResult, StepKind};
 use posthouse_proto::problem::{self, ProblemCode};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ExplainIpReply, ExplainIpRequest};
 use serde_json::json;
 
@@ -99,7 +100,7 @@ async fn ip(args: IpArgs, console: &Console) -> Result<Exit, Failure> {
         in_connector: args.in_connector,
     };
     let mut client = console.client().await?;
-    let reply = client.read(async |mut admin| admin.explain_ip(request.clone()).await).await?;
+    let reply = client.read(rpc::ExplainIp, &request).await?;
     if console.out.format.is_json() {
         console.out.json("explain-ip", &reply)?;
     } else {

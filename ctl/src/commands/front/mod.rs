@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use posthouse_client::parse::grouped;
 use posthouse_client::status::{front_state, front_trouble};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     Front, FrontBackendStatus, JoinClusterRequest, ListFrontsReply, ListNodesReply, ListRequest, NameRequest,
     RotateFrontKeyRequest, SetFrontStateRequest,
@@ -171,8 +172,7 @@ pub(crate) async fn run(command: FrontCommand, console: &Console) -> Result<Exit
                     text
                 }
                 RenderCommand::Haproxy(args) => {
-                    let nodes: ListNodesReply =
-                        client.read(async |mut admin| admin.list_nodes(ListRequest::default()).await).await?;
+                    let nodes: ListNodesReply = client.read(rpc::ListNodes, &ListRequest::default()).await?;
                     haproxy::render(&args, &nodes.nodes)?
                 }
             };
@@ -183,7 +183,7 @@ pub(crate) async fn run(command: FrontCommand, console: &Console) -> Result<Exit
 }
 
 async fn fronts(client: &mut Client) -> Result<ListFrontsReply, Failure> {
-    client.read(async |mut admin| admin.list_fronts(ListRequest::default()).await).await
+    client.read(rpc::ListFronts, &ListRequest::default()).await
 }
 
 async fn list(console: &Console) -> Result<Exit, Failure> {
@@ -348,7 +348,7 @@ async fn set_state(args: StateArgs, state: &str, console: &Console) -> Result<Ex
     let request =
         SetFrontStateRequest { front: front.clone(), state: state.to_owned(), options: Some(write.options(false)) };
     let (schema, done) = if state == "active" { ("front-resume", "resumed") } else { ("front-drain", "draining") };
-    match client.write(async |mut admin| admin.set_front_state(request.clone()).await).await {
+    match client.write(rpc::SetFrontState, &request).await {
         Ok(reply) => finish(console, &mut client, &write, reply, Deed::new(schema, "front", &front, done)).await,
         Err(failure) => Err(missing(&mut client, failure, &front).await),
     }
@@ -363,7 +363,7 @@ async fn rotate(args: RotateArgs, console: &Console) -> Result<Exit, Failure> {
     // The answer comes when every node has the key and the front signs with it.
     client.set_timeout(ROTATE_TIMEOUT);
     let request = RotateFrontKeyRequest { name: front.clone(), options: Some(write.options(false)), skip_unreachable };
-    match client.write(async |mut admin| admin.rotate_front_key(request.clone()).await).await {
+    match client.write(rpc::RotateFrontKey, &request).await {
         Ok(reply) if console.out.format.is_json() => {
             console.out.json("front-rotate-key", &reply)?;
             Ok(Exit::Done)
@@ -405,7 +405,7 @@ async fn remove(args: RemoveArgs, console: &Console) -> Result<Exit, Failure> {
         )?;
     }
     let request = NameRequest { name: front.clone(), options: Some(write.options(false)) };
-    match client.write(async |mut admin| admin.remove_front(request.clone()).await).await {
+    match client.write(rpc::RemoveFront, &request).await {
         Ok(reply) => {
             finish(console, &mut client, &write, reply, Deed::new("front-remove", "front", &front, "removed")).await
         }

@@ -8,6 +8,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use jiff::Timestamp;
 use posthouse_client::parse;
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{Connector, LogSessionRequest, ReadSessionsRequest, SessionLine};
 
 use super::shared::messages::note_period;
@@ -150,7 +151,7 @@ async fn session(args: SessionArgs, console: &Console) -> Result<Exit, Failure> 
     if let Some(since) = args.since.or_else(|| args.route.as_ref().and_then(|_| parse::past("1h").ok())) {
         return stored(&mut client, request, since, &args, console).await;
     }
-    let mut lines = client.read(async |mut admin| admin.log_session(request.clone()).await).await?;
+    let mut lines = client.open(rpc::LogSession, &request).await?;
     let mut one = OnlyOne { wanted: args.only_one, session: None };
     loop {
         let line = match lines.message().await {
@@ -191,7 +192,7 @@ async fn stored(
         until_ms,
         route: args.route.clone().unwrap_or_default(),
     };
-    let reply = client.read(async |mut admin| admin.read_sessions(request.clone()).await).await?;
+    let reply = client.read(rpc::ReadSessions, &request).await?;
     let mut one = OnlyOne { wanted: args.only_one, session: None };
     let mut day = String::new();
     for line in reply.lines.iter().filter(|line| one.judge(line) != Judged::Another) {

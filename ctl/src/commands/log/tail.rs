@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use posthouse_client::parse::grouped;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{LogLine, ReadLogRequest};
 use serde_json::{Map, Value};
 
@@ -90,7 +91,7 @@ pub(crate) async fn run(args: TailArgs, console: &Console) -> Result<Exit, Failu
     let is_json = console.out.format.is_json();
     let mut away: Vec<String> = Vec::new();
     loop {
-        let reply = client.read(async |mut admin| admin.read_log(request.clone()).await).await?;
+        let reply = client.read(rpc::ReadLog, &request).await?;
         for line in &reply.lines {
             if is_json {
                 output::raw(&output::escaped(&format!("{}\n", object(line))))?

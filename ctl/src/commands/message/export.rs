@@ -9,6 +9,7 @@ use clap::{Args, ValueEnum};
 use jiff::Timestamp;
 use posthouse_client::messages::{HopName, subject};
 use posthouse_client::parse::{self, grouped};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{MessageExportRequest, TraceEvent, TracedMessage};
 use posthouse_runtime::csv_cell::without_formula;
 use serde_json::{Map, Value};
@@ -125,7 +126,7 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
     let mut client = console.client().await?;
     let (mut lines, mut progress) = (0u64, Progress::new());
     // Read the first page before creating the file, because an invalid filter must not empty an older export.
-    let mut page = client.read(async |mut admin| admin.message_export(request.clone()).await).await?;
+    let mut page = client.read(rpc::MessageExport, &request).await?;
     let format = args.format.unwrap_or_else(|| match console.out.format.is_json() {
         true => LogFormat::Jsonl,
         false => LogFormat::Csv,
@@ -150,7 +151,7 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
         }
         request.after = page.next;
         progress.say_that(|| format!("{} lines so far", grouped(lines)));
-        page = client.read(async |mut admin| admin.message_export(request.clone()).await).await?;
+        page = client.read(rpc::MessageExport, &request).await?;
     }
     sink.end()?;
     if let Some(file) = &args.file {

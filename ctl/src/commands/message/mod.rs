@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use posthouse_client::messages::{gaps_in_words, refusals_like, subject};
 use posthouse_client::parse;
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     LetterFilter, ListRefusalsRequest, MessageTraceReply, MessageTraceRequest, TraceEvent, TracedMessage,
 };
@@ -177,7 +178,7 @@ async fn one(id: &str, console: &Console) -> Result<MessageTraceReply, Failure> 
     let since_secs = EVER_SECS;
     let request = MessageTraceRequest { letters: messages, since_secs, limit: 1, ..MessageTraceRequest::default() };
     let mut client = console.client_in_zone().await?;
-    client.read(async |mut admin| admin.message_trace(request.clone()).await).await
+    client.read(rpc::MessageTrace, &request).await
 }
 
 /// The events of a message; none if tracking has deleted them.

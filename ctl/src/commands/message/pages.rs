@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use jiff::Timestamp;
 use posthouse_client::parse::grouped;
+use posthouse_proto::rpc;
 use posthouse_proto::tracking::merge;
 use posthouse_proto::v1::{MessageTraceRequest, RecordGap, TracedMessage};
 use serde::Serialize;
@@ -114,7 +115,7 @@ impl Pages {
                 .say_that(|| format!("{} messages so far, back to {}", grouped(found as u64), short_time(back_to)));
         }
         let request = &self.request;
-        let mut reply = client.read(async |mut admin| admin.message_trace(request.clone()).await).await?;
+        let mut reply = client.read(rpc::MessageTrace, request).await?;
         if self.back_to.is_none() {
             self.gaps = reply.gaps;
         }

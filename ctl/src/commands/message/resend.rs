@@ -6,6 +6,7 @@ use clap::{Args, ValueEnum};
 use jiff::Timestamp;
 use posthouse_client::parse;
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{LetterFilter, MessageResendRequest, QueueChangeReply};
 use serde_json::json;
 
@@ -148,7 +149,7 @@ async fn acknowledge(selection: Selection, console: &Console) -> Result<Exit, Fa
     }
     // A node of 0.3.0 does not know the field. It purges nothing, because the request selects no message.
     let request = MessageResendRequest { acknowledge: true, options: Some(write.options()), ..Default::default() };
-    let reply = console.client().await?.write(async |mut admin| admin.message_purge(request.clone()).await).await?;
+    let reply = console.client().await?.write(rpc::MessagePurge, &request).await?;
     let QueueChangeReply { changed, unreachable, errors, dry_run, .. } = reply;
     if console.out.format.is_json() {
         let object = json!({"acknowledged": changed, "unreachable": unreachable, "dry_run": dry_run});
@@ -211,12 +212,9 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
     let mut client = console.client().await?;
     let mut sum = QueueChangeReply { dry_run: write.dry_run, ..QueueChangeReply::default() };
     let mut progress = Progress::new();
+    let call = if matches!(work, Work::Purge) { rpc::MessagePurge } else { rpc::MessageResend };
     loop {
-        let call = client.write(async |mut admin| match work {
-            Work::Purge => admin.message_purge(request.clone()).await,
-            _ => admin.message_resend(request.clone()).await,
-        });
-        let reply = match call.await {
+        let reply = match client.write(call, &request).await {
             Ok(reply) => reply,
             Err(failure) => {
                 // These messages were sent, and must not be sent again.

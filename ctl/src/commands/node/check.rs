@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use posthouse_client::advice::sentence;
 use posthouse_client::parse;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{CheckNodeReply, CheckNodeRequest};
 use tokio::time::Instant;
 
@@ -52,7 +53,7 @@ pub(super) async fn run(args: CheckArgs, destroy: bool, console: &Console) -> Re
     let request = CheckNodeRequest { node: args.name.unwrap_or_default(), destroy, whole_machine: !args.node_only };
     let (began, patience, mut noted) = (Instant::now(), args.wait.unwrap_or_default(), None::<Instant>);
     loop {
-        let answer = client.read(async |mut admin| admin.check_node(request.clone()).await).await;
+        let answer = client.read(rpc::CheckNode, &request).await;
         let may_wait = began.elapsed() < patience;
         let why = match answer {
             Ok(reply) if reply.is_safe || !may_wait => return print(console, &reply, destroy),

@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use posthouse_client::parse;
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     AcceptLossRequest, JoinClusterRequest, Label, Member, SessionRequest, SetNodeRequest, SetNodeWeightRequest,
     WriteOptions, WriteReply,
@@ -250,7 +251,7 @@ async fn set(args: SetArgs, console: &Console) -> Result<Exit, Failure> {
     let mut changed = None;
     if let Some(weight) = weight {
         let request = SetNodeWeightRequest { node: node.clone(), weight, options: Some(write.options(false)) };
-        changed = Some(client.write(async |mut admin| admin.set_node_weight(request.clone()).await).await);
+        changed = Some(client.write(rpc::SetNodeWeight, &request).await);
     }
     if !matches!(changed, Some(Err(_))) && (role.is_some() || !label.is_empty()) {
         let role = role.map_or("", |role| match role {
@@ -265,7 +266,7 @@ async fn set(args: SetArgs, console: &Console) -> Result<Exit, Failure> {
             options: Some(write.options(false)),
         };
         let before = changed.and_then(Result::ok).unwrap_or_default();
-        let written = client.write(async |mut admin| admin.set_node(request.clone()).await).await;
+        let written = client.write(rpc::SetNode, &request).await;
         changed = Some(written.map(|reply| WriteReply {
             changed: reply.changed || before.changed,
             warnings: [before.warnings, reply.warnings].concat(),
@@ -287,7 +288,7 @@ async fn accept_loss(args: AcceptLossArgs, console: &Console) -> Result<Exit, Fa
     let AcceptLossArgs { name, write } = args;
     let mut client = console.client().await?;
     let request = AcceptLossRequest { node: name.clone(), options: Some(write.options(false)) };
-    let reply = client.write(async |mut admin| admin.accept_loss(request.clone()).await).await?;
+    let reply = client.write(rpc::AcceptLoss, &request).await?;
     let more = if reply.changed { String::new() } else { "status names no lost messages of this node\n".to_owned() };
     let deed = Deed { more, ..Deed::new("node-accept-loss", "loss of", &name, "accepted") };
     finish(console, &mut client, &write, reply, deed).await
@@ -401,7 +402,7 @@ async fn until_idle(client: &mut Client, node: &str, deadline: Duration, reason:
         if Instant::now() >= ends {
             let options = WriteOptions { reason: reason.to_owned(), ..WriteOptions::default() };
             let request = SessionRequest { node: node.to_owned(), options: Some(options), ..SessionRequest::default() };
-            let reply = client.write(async |mut admin| admin.session_kill(request.clone()).await).await?;
+            let reply = client.write(rpc::SessionKill, &request).await?;
             complete(&reply.unreachable, "its sessions may have been ended")?;
             output::note(&format!("{node}: the deadline has passed; {} sessions ended", parse::grouped(reply.killed)));
             (ends, is_over) = (Instant::now() + KILL_TIMEOUT, true);

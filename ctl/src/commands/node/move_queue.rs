@@ -6,6 +6,7 @@ use posthouse_client::advice::sentence;
 use posthouse_client::parse::grouped;
 use posthouse_client::status::Left;
 use posthouse_policy::state::Member as StoredMember;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{CheckNodeRequest, Member};
 use tokio::time::Instant;
 
@@ -88,7 +89,7 @@ pub(super) async fn tell_whether_it_may_stop(client: &mut Client, name: &str) ->
     let request = CheckNodeRequest { node: name.to_owned(), destroy: false, whole_machine: true };
     let began = Instant::now();
     let obstacles = loop {
-        match client.read(async |mut admin| admin.check_node(request.clone()).await).await {
+        match client.read(rpc::CheckNode, &request).await {
             Ok(reply) if reply.is_safe || began.elapsed() >= PROVED_WITHIN => break reply.obstacles,
             Ok(_) => tokio::time::sleep(INTERVAL).await,
             // Nodes before 0.4.0 know of no obstacle.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use posthouse_client::parse::{self, grouped};
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{Member, RemoveNodeRequest, WriteReply};
 use tokio::time::Instant;
 
@@ -84,7 +85,7 @@ pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Res
     let settled_by =
         Instant::now() + if move_queue && !write.dry_run { patience.min(SETTLING_MAX) } else { Duration::ZERO };
     let removed = loop {
-        match client.write(async |mut admin| admin.remove_node(request.clone()).await).await {
+        match client.write(rpc::RemoveNode, &request).await {
             Err(failure) if failure.code() == "PH-NODE-017" && Instant::now() < settled_by => {
                 tokio::time::sleep(INTERVAL).await;
             }

@@ -1,5 +1,6 @@
 //! Reads the nodes of the cluster and sets the state of a node.
 
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListNodesReply, ListRequest, SetNodeStateRequest, WriteReply};
 
 use crate::client::Client;
@@ -11,7 +12,7 @@ use crate::mutation::{Deed, WriteFlags, finish};
 pub(super) const NODE: Noun = Noun { name: "node", missing: "PH-NODE-001", list: "node list" };
 
 pub(super) async fn nodes(client: &mut Client) -> Result<ListNodesReply, Failure> {
-    client.read(async |mut admin| admin.list_nodes(ListRequest::default()).await).await
+    client.read(rpc::ListNodes, &ListRequest::default()).await
 }
 
 /// The state that a node is to have.
@@ -50,7 +51,7 @@ pub(super) async fn ask_for_state(
         options: Some(write.options(false)),
         move_queue: matches!(wanted, Wanted::Draining { move_queue: true, .. }),
     };
-    match client.write(async |mut admin| admin.set_node_state(request.clone()).await).await {
+    match client.write(rpc::SetNodeState, &request).await {
         Ok(reply) => Ok(reply),
         Err(failure) => {
             let names =

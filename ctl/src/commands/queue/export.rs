@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 use posthouse_client::parse::grouped;
+use posthouse_proto::rpc::{self, Replies};
 use posthouse_proto::v1::{LetterPart, QueueReadRequest, QueueRequest, QueuedMessage};
 use posthouse_runtime::durable_file::Access;
 use serde_json::json;
 use tokio::time::timeout;
-use tonic::Streaming;
 
 use super::filter::{FilterFlags, which_messages};
 use super::named::{all_are_there, are_all};
@@ -231,7 +231,7 @@ async fn take_moved(
         let state = if matches!(listed_by.state.as_str(), KEPT | "failed" | "partial") { KEPT } else { "" };
         let request =
             QueueRequest { ids: some.to_vec(), state: state.to_owned(), limit: ROWS_MAX, ..QueueRequest::default() };
-        let reply = client.read(async |mut admin| admin.queue_list(request.clone()).await).await?;
+        let reply = client.read(rpc::QueueList, &request).await?;
         paging::add_names(&mut sum.arriving, reply.arriving);
         sum.unreachable.extend(reply.unreachable);
         sum.gone.extend(some.iter().filter(|id| reply.messages.iter().all(|one| one.id != **id)).cloned());
@@ -277,7 +277,7 @@ async fn take(
         return Ok(());
     }
     let request = QueueReadRequest { id: id.clone(), node: node.clone(), reason: reason.to_owned() };
-    let taken = match client.read(async |mut admin| admin.queue_read(request.clone()).await).await {
+    let taken = match client.open(rpc::QueueRead, &request).await {
         Ok(parts) => match (dir, &file) {
             (Some(dir), Some(file)) => to_file(parts, dir, file).await,
             _ => to_stdout(parts).await,
@@ -305,7 +305,7 @@ async fn take(
 
 /// Writes a message under a temporary name, syncs it and renames it, so that an `.eml` file is always complete. Returns
 /// whether it was written; otherwise the file exists by now.
-async fn to_file(parts: Streaming<LetterPart>, dir: &Path, file: &Path) -> Result<bool, Failure> {
+async fn to_file(parts: Replies<LetterPart>, dir: &Path, file: &Path) -> Result<bool, Failure> {
     let mut made = output::file::temporary_in(dir).map_err(|error| cannot_write(dir, &error))?;
     copy(parts, &mut made, file).await?;
     made.as_file().sync_all().map_err(|error| cannot_write(file, &error))?;
@@ -316,13 +316,13 @@ async fn to_file(parts: Streaming<LetterPart>, dir: &Path, file: &Path) -> Resul
     }
 }
 
-async fn to_stdout(parts: Streaming<LetterPart>) -> Result<bool, Failure> {
+async fn to_stdout(parts: Replies<LetterPart>) -> Result<bool, Failure> {
     copy(parts, &mut io::stdout(), Path::new("standard output")).await?;
     Ok(true)
 }
 
 /// Writes the envelope, then the content part by part.
-async fn copy(mut parts: Streaming<LetterPart>, out: &mut dyn Write, name: &Path) -> Result<(), Failure> {
+async fn copy(mut parts: Replies<LetterPart>, out: &mut dyn Write, name: &Path) -> Result<(), Failure> {
     let (mut size, mut came) = (None, 0);
     while let Some(part) = next(&mut parts).await? {
         let head = if size.is_none() { envelope(&part) } else { String::new() };
@@ -349,7 +349,7 @@ pub(in crate::commands) async fn beginning(
     octets_max: usize,
 ) -> Result<(Vec<u8>, u64), Failure> {
     let request = QueueReadRequest { id: id.to_owned(), node: node.to_owned(), reason: String::new() };
-    let mut parts = client.read(async |mut admin| admin.queue_read(request.clone()).await).await?;
+    let mut parts = client.open(rpc::QueueRead, &request).await?;
     let (mut octets, mut size) = (Vec::new(), 0);
     while octets.len() < octets_max
         && let Some(part) = next(&mut parts).await?
@@ -361,7 +361,7 @@ pub(in crate::commands) async fn beginning(
     Ok((octets, size))
 }
 
-async fn next(parts: &mut Streaming<LetterPart>) -> Result<Option<LetterPart>, Failure> {
+async fn next(parts: &mut Replies<LetterPart>) -> Result<Option<LetterPart>, Failure> {
     match timeout(PIECE_TIMEOUT, parts.message()).await {
         Ok(Ok(part)) => Ok(part),
         // Only transport errors have a source.

@@ -21,6 +21,7 @@ use posthouse_client::parse::{age, grouped};
 use posthouse_client::words::elapsed;
 use posthouse_policy::advice::command;
 use posthouse_proto::queue::add_holds;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{QueueChangeReply, QueueListReply, QueueRequest, QueueSummaryReply, QueuedMessage};
 use serde_json::json;
 
@@ -425,14 +426,15 @@ async fn how_many(console: &Console, request: &QueueRequest, is_everything: bool
 
 /// Sends the change for the next page of messages to every node.
 async fn ask(client: &mut Client, request: &QueueRequest, verb: Verb) -> Result<QueueChangeReply, Failure> {
-    match verb {
-        Verb::Retry => client.write(async |mut admin| admin.queue_retry(request.clone()).await).await,
-        Verb::Delete => client.write(async |mut admin| admin.queue_delete(request.clone()).await).await,
-        Verb::Bounce => client.write(async |mut admin| admin.queue_bounce(request.clone()).await).await,
-        Verb::Hold => client.write(async |mut admin| admin.queue_hold(request.clone()).await).await,
-        Verb::Release => client.write(async |mut admin| admin.queue_release(request.clone()).await).await,
-        Verb::Redirect => client.write(async |mut admin| admin.queue_redirect(request.clone()).await).await,
-    }
+    let call = match verb {
+        Verb::Retry => rpc::QueueRetry,
+        Verb::Delete => rpc::QueueDelete,
+        Verb::Bounce => rpc::QueueBounce,
+        Verb::Hold => rpc::QueueHold,
+        Verb::Release => rpc::QueueRelease,
+        Verb::Redirect => rpc::QueueRedirect,
+    };
+    client.write(call, request).await
 }
 
 fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Result<(), Failure> {

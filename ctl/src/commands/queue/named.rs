@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::QueueRequest;
 
 use crate::client::Client;
@@ -39,7 +40,7 @@ pub(super) async fn all_are_there(
     let asked: Vec<String> = missing.iter().cloned().collect();
     for some in asked.chunks(ROWS_MAX as usize) {
         let request = QueueRequest { ids: some.to_vec(), limit: ROWS_MAX, ..QueueRequest::default() };
-        let reply = client.read(async |mut admin| admin.queue_list(request.clone()).await).await?;
+        let reply = client.read(rpc::QueueList, &request).await?;
         for message in &reply.messages {
             missing.remove(&message.id);
         }

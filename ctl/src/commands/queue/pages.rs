@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use posthouse_client::parse::grouped;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     MailRisk, QueueRequest, QueueShapeReply, QueueShapeRequest, QueueShapeRow, QueueSummaryReply, QueuedMessage,
 };
@@ -29,7 +30,7 @@ pub(in crate::commands) async fn summary(
     let mut request = QueueRequest { in_pages: true, ..filter.clone() };
     let (mut sum, mut progress, began) = (QueueSummaryReply::default(), Progress::new(), Instant::now());
     loop {
-        let reply = client.read(async |mut admin| admin.queue_summary(request.clone()).await).await?;
+        let reply = client.read(rpc::QueueSummary, &request).await?;
         sum.messages += reply.messages;
         sum.bytes += reply.bytes;
         sum.oldest_age_secs = sum.oldest_age_secs.max(reply.oldest_age_secs);
@@ -65,7 +66,7 @@ pub(super) async fn shape(
     let mut rows: BTreeMap<String, QueueShapeRow> = BTreeMap::new();
     loop {
         let request = QueueShapeRequest { filter: Some(filter.clone()), by: by.to_owned(), counts_once: false };
-        let reply = client.read(async |mut admin| admin.queue_shape(request.clone()).await).await?;
+        let reply = client.read(rpc::QueueShape, &request).await?;
         sum.letters += reply.letters;
         add_names(&mut sum.arriving, reply.arriving);
         sum.unreachable.extend(reply.unreachable);
@@ -160,7 +161,7 @@ impl Messages {
 
     async fn ask(&mut self, client: &mut Client, after: HashMap<String, String>) -> Result<(), Failure> {
         let request = QueueRequest { after, ..self.request.clone() };
-        let reply = client.read(async |mut admin| admin.queue_list(request.clone()).await).await?;
+        let reply = client.read(rpc::QueueList, &request).await?;
         self.has_begun = true;
         self.matched += reply.matched;
         self.more.extend(reply.more);

@@ -1,6 +1,7 @@
 //! `queue quarantine`: messages that are damaged or crashed a worker. An administrator releases or deletes them.
 
 use clap::{Args, Subcommand};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{QuarantineReply, QuarantineRequest};
 use serde_json::json;
 
@@ -54,7 +55,7 @@ pub(crate) async fn run(command: QuarantineCommand, console: &Console) -> Result
 
 async fn list(console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
-    let reply = client.read(async |mut admin| admin.queue_quarantine(QuarantineRequest::default()).await).await?;
+    let reply = client.read(rpc::QueueQuarantine, &QuarantineRequest::default()).await?;
     console.out.list("queue-quarantine-list", &reply, "messages", "id", || table(&reply))?;
     complete(&reply.unreachable, "its quarantined messages are not listed")
 }
@@ -78,7 +79,7 @@ async fn decide(args: DecideArgs, console: &Console, verb: &str) -> Result<Exit,
     let options = Some(args.write.options());
     let request = QuarantineRequest { verb: verb.to_owned(), ids: args.id.clone(), options, this_node_only: false };
     let mut client = console.client().await?;
-    let reply = client.write(async |mut admin| admin.queue_quarantine(request.clone()).await).await?;
+    let reply = client.write(rpc::QueueQuarantine, &request).await?;
     let ids: Vec<&str> = reply.messages.iter().map(|message| message.id.as_str()).collect();
     let (schema, done) = match verb {
         "release" => ("queue-quarantine-release", "back in the queue"),

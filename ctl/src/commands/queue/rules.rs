@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use posthouse_client::parse::{self, grouped};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{AddQueueRuleRequest, ListQueueRulesReply, ListRequest, NameRequest, QueueRequest};
 
 use super::pages;
@@ -87,7 +88,7 @@ pub(crate) async fn run(command: RulesCommand, console: &Console) -> Result<Exit
 
 async fn list(console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
-    let reply = client.read(async |mut admin| admin.list_queue_rules(ListRequest::default()).await).await?;
+    let reply = client.read(rpc::ListQueueRules, &ListRequest::default()).await?;
     console.out.list("queue-rules-list", &reply, "rules", "id", || table(&reply))?;
     Ok(Exit::Done)
 }
@@ -132,7 +133,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
         Action::Reject => Default::default(),
         _ => pages::summary(&mut client, &filter, Duration::MAX).await?,
     };
-    let reply = client.write(async |mut admin| admin.add_queue_rule(request.clone()).await).await?;
+    let reply = client.write(rpc::AddQueueRule, &request).await?;
     let name = if reply.dry_run { "new".to_owned() } else { reply.revision.to_string() };
     let mut deed = Deed::new("queue-rules-add", "queue rule", &name, "added");
     deed.extra.insert("waiting".to_owned(), waiting.messages.into());
@@ -150,7 +151,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
 async fn cancel(args: &CancelArgs, console: &Console) -> Result<Exit, Failure> {
     let request = NameRequest { name: args.id.clone(), options: Some(args.write.options(false)) };
     let mut client = console.client().await?;
-    let reply = client.write(async |mut admin| admin.cancel_queue_rule(request.clone()).await).await?;
+    let reply = client.write(rpc::CancelQueueRule, &request).await?;
     let deed = Deed::new("queue-rules-cancel", "queue rule", &args.id, "ended");
     finish(console, &mut client, &args.write, reply, deed).await
 }

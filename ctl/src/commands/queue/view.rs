@@ -4,6 +4,7 @@ use clap::{Args, ValueEnum};
 use posthouse_client::messages::subject;
 use posthouse_client::parse::{self, grouped};
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{QueueShapeReply, QueueShowReply, QueueShowRequest, QueuedMessage, Redirection};
 
 use super::export::beginning;
@@ -130,7 +131,7 @@ fn table(reply: &QueueShapeReply, by: &str) -> Rows {
 pub(crate) async fn show(args: ShowArgs, console: &Console) -> Result<Exit, Failure> {
     let request = QueueShowRequest { id: args.id.clone(), header: args.headers, this_node_only: false };
     let mut client = console.client_in_zone().await?;
-    let mut reply = client.read(async |mut admin| admin.queue_show(request.clone()).await).await?;
+    let mut reply = client.read(rpc::QueueShow, &request).await?;
     if !reply.found {
         complete(&reply.unreachable, &reads_first("the message may be there"))?;
         return Err(Failure::new(

@@ -3,6 +3,7 @@
 use clap::Args;
 use jiff::Timestamp;
 use posthouse_client::parse::{self, grouped};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::ListActionsRequest;
 
 use crate::commands::shared::nodes::complete_records;
@@ -49,7 +50,7 @@ pub(crate) async fn run(args: AuditArgs, console: &Console) -> Result<Exit, Fail
     let [since_ms, until_ms] = [since, until].map(|time| time.map(Timestamp::as_millisecond));
     let request = ListActionsRequest { since_ms, until_ms, who, action, filter, limit, ..Default::default() };
     let mut client = console.client_in_zone().await?;
-    let reply = client.read(async |mut admin| admin.list_actions(request.clone()).await).await?;
+    let reply = client.read(rpc::ListActions, &request).await?;
     console.out.list("audit", &reply, "actions", "time", || {
         let mut rows =
             Rows::new(&["TIME", "WHO", "!ACTION", ">COUNT", "FROM", "*FILTER", "+SINCE", "+UNTIL", "+ROLE", "+NODE"]);

@@ -4,6 +4,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use jiff::Timestamp;
 use posthouse_client::devices::{refusal_in_words, state};
 use posthouse_client::parse::{self, grouped};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{Device, ListDevicesRequest};
 
 use crate::commands::shared::nodes::complete_records;
@@ -87,7 +88,7 @@ pub(crate) async fn run(command: DeviceCommand, console: &Console) -> Result<Exi
         ..ListDevicesRequest::default()
     };
     let mut client = console.client_in_zone().await?;
-    let reply = client.read(async |mut admin| admin.list_devices(request.clone()).await).await?;
+    let reply = client.read(rpc::ListDevices, &request).await?;
     console.out.list("device-list", &reply, "devices", "address", || rows(&reply.devices))?;
     note_more(reply.devices.len(), reply.matched, console.out.format);
     complete_records(console, &reply.gaps, &reply.unreachable)
@@ -95,8 +96,7 @@ pub(crate) async fn run(command: DeviceCommand, console: &Console) -> Result<Exi
 
 async fn show(address: &str, console: &Console) -> Result<Exit, Failure> {
     let request = ListDevicesRequest { client_ip: address.to_owned(), limit: 1, ..ListDevicesRequest::default() };
-    let reply =
-        console.client_in_zone().await?.read(async |mut admin| admin.list_devices(request.clone()).await).await?;
+    let reply = console.client_in_zone().await?.read(rpc::ListDevices, &request).await?;
     let found =
         Noun { name: "device", missing: "PH-DEVICE-002", list: "device list" }
             .find(reply.devices, address, |one| &one.address);

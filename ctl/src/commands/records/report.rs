@@ -3,6 +3,7 @@
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
 use posthouse_client::parse::{self, grouped};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ReportReply, ReportRequest, ReportRow};
 
 use crate::commands::shared::nodes::complete_records;
@@ -89,7 +90,7 @@ pub(crate) async fn run(args: ReportArgs, console: &Console) -> Result<Exit, Fai
         name,
         limit,
     };
-    let reply = client.read(async |mut admin| admin.report(request.clone()).await).await?;
+    let reply = client.read(rpc::Report, &request).await?;
     if console.out.format == Format::Csv {
         output::raw(&output::csv::of_rows(cells(&reply).skip(usize::from(!console.out.headers)))?)?;
     } else {

@@ -1,5 +1,6 @@
 //! Reads the routes of the cluster.
 
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListRequest, ListRoutesReply};
 
 use crate::client::Client;
@@ -17,7 +18,7 @@ pub(super) fn named(pattern: &str) -> String {
 }
 
 pub(super) async fn routes(client: &mut Client) -> Result<ListRoutesReply, Failure> {
-    client.read(async |mut admin| admin.list_routes(ListRequest::default()).await).await
+    client.read(rpc::ListRoutes, &ListRequest::default()).await
 }
 
 pub(crate) async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {

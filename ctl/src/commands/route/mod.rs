@@ -16,6 +16,7 @@ use posthouse_client::setting_flags::Given;
 use posthouse_import::pem_file;
 use posthouse_policy::route::SendConnector;
 use posthouse_policy::setting::Group;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListRoutesReply, NameRequest, PutRouteRequest, Route, StringList, TestChangeRequest};
 
 use super::shared::messages::recipients;
@@ -295,7 +296,7 @@ async fn put(
     }
     let (name, create) = (request.route.as_ref().map(|route| route.name.clone()).unwrap_or_default(), request.create);
     let request = PutRouteRequest { options: Some(write.options(false)), ..request };
-    match client.write(async |mut admin| admin.put_route(request.clone()).await).await {
+    match client.write(rpc::PutRoute, &request).await {
         Ok(reply) => {
             let (schema, done) = if create { ("route-add", "added") } else { ("route-set", "changed") };
             finish(console, client, write, reply, Deed::new(schema, ROUTE.name, &name, done)).await
@@ -307,7 +308,7 @@ async fn put(
 async fn remove(console: &Console, client: &mut Client, args: &RemoveArgs) -> Result<Exit, Failure> {
     let name = named(&args.route);
     let request = NameRequest { name: name.clone(), options: Some(args.write.options(false)) };
-    match client.write(async |mut admin| admin.delete_route(request.clone()).await).await {
+    match client.write(rpc::DeleteRoute, &request).await {
         Ok(reply) => {
             finish(console, client, &args.write, reply, Deed::new("route-remove", ROUTE.name, &name, "removed")).await
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use posthouse_client::parse::grouped;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ForgetLearnedRefusalsRequest, LearnedRefusal, ListLearnedRefusalsRequest};
 use serde_json::json;
 
@@ -51,7 +52,7 @@ pub(in crate::commands) async fn list(
 ) -> Result<Exit, Failure> {
     let route = args.route.as_deref().map(named).unwrap_or_default();
     let request = ListLearnedRefusalsRequest { this_node_only: false, route: route.clone() };
-    let reply = match client.read(async |mut admin| admin.list_learned_refusals(request.clone()).await).await {
+    let reply = match client.read(rpc::ListLearnedRefusals, &request).await {
         Ok(reply) => reply,
         Err(failure) => return Err(suggest(ROUTE, failure, &route, names(client)).await),
     };
@@ -97,7 +98,7 @@ pub(in crate::commands) async fn forget(
     let route = named(&args.route);
     let request =
         ForgetLearnedRefusalsRequest { this_node_only: false, route: route.clone(), recipient: args.recipient };
-    let reply = match client.write(async |mut admin| admin.forget_learned_refusals(request.clone()).await).await {
+    let reply = match client.write(rpc::ForgetLearnedRefusals, &request).await {
         Ok(reply) => reply,
         Err(failure) => return Err(suggest(ROUTE, failure, &route, names(client)).await),
     };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use posthouse_client::advice::of_route_test;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{TestRouteReply, TestRouteRequest, TestedHop};
 
 use crate::client::Client;
@@ -44,7 +45,7 @@ pub(super) async fn test(console: &Console, client: &mut Client, args: TestArgs)
         this_node_only: false,
         timeout_ms: u64::try_from(patience.as_millis()).unwrap_or(u64::MAX),
     };
-    let reply = client.read(async |mut admin| admin.test_route(request.clone()).await).await?;
+    let reply = client.read(rpc::TestRoute, &request).await?;
     if console.out.format.is_json() {
         console.out.json("route-test", &reply)?;
     } else {

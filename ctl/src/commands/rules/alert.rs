@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use posthouse_client::setting_flags::Given;
 use posthouse_policy::route::Alert as StoredAlert;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{Alert, ListRequest, NameRequest, PutAlertRequest, TestChangeRequest, TestRequest};
 
 use crate::commands::route::authorities_in;
@@ -69,19 +70,18 @@ pub(crate) async fn run(command: AlertCommand, console: &Console) -> Result<Exit
         AlertCommand::Add(args) => (args, true),
         AlertCommand::Set(args) => (args, false),
         AlertCommand::List => {
-            let reply =
-                client.read(async |mut admin| admin.list_alerts(ListRequest { with_usage: true }).await).await?;
+            let reply = client.read(rpc::ListAlerts, &ListRequest { with_usage: true }).await?;
             console.out.list("alert-list", &reply, "alerts", "name", || rows(&reply.alerts))?;
             return Ok(Exit::Done);
         }
         AlertCommand::Test { name } => {
             let request = TestRequest { name, this_node_only: false };
-            let reply = client.write(async |mut admin| admin.test_alert(request.clone()).await).await?;
+            let reply = client.write(rpc::TestAlert, &request).await?;
             return tested::print(console, "alert-test", &reply);
         }
         AlertCommand::Remove { name, write } => {
             let request = NameRequest { name, options: Some(write.options(false)) };
-            let reply = client.write(async |mut admin| admin.delete_alert(request.clone()).await).await?;
+            let reply = client.write(rpc::DeleteAlert, &request).await?;
             let deed = Deed::new("alert-remove", "alert", &request.name, "removed");
             return finish(console, &mut client, &write, reply, deed).await;
         }
@@ -94,7 +94,7 @@ pub(crate) async fn run(command: AlertCommand, console: &Console) -> Result<Exit
         return tested::unsaved(console, &mut client, TestChangeRequest { alert: Some(request), ..Default::default() })
             .await;
     }
-    let reply = client.write(async |mut admin| admin.put_alert(request.clone()).await).await?;
+    let reply = client.write(rpc::PutAlert, &request).await?;
     let (schema, done) = if create { ("alert-add", "added") } else { ("alert-set", "changed") };
     finish(console, &mut client, &args.write, reply, Deed::new(schema, "alert", &args.name, done)).await
 }

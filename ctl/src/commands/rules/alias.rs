@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use posthouse_client::address_rules::{Rules, batches, message, stored};
 use posthouse_policy::address::{AddressPattern, AddressRule, MapKind, RuleError, RuleKey, Target};
 use posthouse_policy::state::ADDRESS_RULES_MAX;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{PutAddressRulesRequest, WriteReply};
 
 use super::alias_file;
@@ -212,7 +213,7 @@ async fn add(
     for put in batches {
         let request =
             PutAddressRulesRequest { kind: noun.to_owned(), put, remove: Vec::new(), options: options.clone() };
-        let reply = client.write(async |mut admin| admin.put_address_rules(request.clone()).await).await;
+        let reply = client.write(rpc::PutAddressRules, &request).await;
         let reply = reply.map_err(|failure| match added {
             0 => failure,
             _ => failure.in_part(noun, &format!("{added} of {} are added; the command can be repeated", rules.len())),
@@ -241,7 +242,7 @@ async fn remove(kind: MapKind, args: RemoveArgs, console: &Console) -> Result<Ex
         options: Some(write.options(false)),
     };
     let mut client = console.client().await?;
-    let reply = client.write(async |mut admin| admin.put_address_rules(request.clone()).await).await?;
+    let reply = client.write(rpc::PutAddressRules, &request).await?;
     let schema = if kind == MapKind::Alias { "alias-remove" } else { "rewrite-remove" };
     finish(console, &mut client, write, reply, Deed::new(schema, kind.as_str(), &key.to_string(), "removed")).await
 }

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use posthouse_client::parse::grouped;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListQuotasReply, ListRequest, ResetQuotaRequest};
 
 use crate::commands::shared::nodes::complete;
@@ -42,7 +43,7 @@ pub(crate) struct ResetArgs {
 pub(crate) async fn run(command: QuotaCommand, console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
     let QuotaCommand::Reset(ResetArgs { client_ip, credential }) = command else {
-        let reply = client.read(async |mut admin| admin.list_quotas(ListRequest::default()).await).await?;
+        let reply = client.read(rpc::ListQuotas, &ListRequest::default()).await?;
         console.out.list("quota-list", &reply, "quotas", "client_ip", || rows(&reply))?;
         if reply.clients > reply.quotas.len() as u64 {
             output::note(&format!("These are the fullest of {} clients.", grouped(reply.clients)));
@@ -51,7 +52,7 @@ pub(crate) async fn run(command: QuotaCommand, console: &Console) -> Result<Exit
     };
     let (client_ip, credential) = (client_ip.unwrap_or_default(), credential.unwrap_or_default());
     let request = ResetQuotaRequest { client_ip, credential, this_node_only: false };
-    let reply = client.write(async |mut admin| admin.reset_quota(request.clone()).await).await?;
+    let reply = client.write(rpc::ResetQuota, &request).await?;
     let name = format!("{}{}", request.client_ip, request.credential);
     match (console.out.format.is_json(), reply.recipients) {
         (true, _) => console.out.json("quota-reset", &reply)?,

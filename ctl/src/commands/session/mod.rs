@@ -4,6 +4,7 @@ pub(super) mod refused;
 
 use clap::{Args, Subcommand};
 use posthouse_client::parse::{age, grouped};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{SessionRequest, SmtpSession, WriteOptions};
 use serde_json::json;
 
@@ -116,7 +117,7 @@ async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
     let headers = console.out.headers;
     watch
         .run(console.out.format, async |format| {
-            let reply = client.read(async |mut admin| admin.session_list(request.clone()).await).await?;
+            let reply = client.read(rpc::SessionList, &request).await?;
             Out { format, headers }.list("session-list", &reply, "sessions", "id", || table(&reply.sessions))?;
             note_more(reply.sessions.len(), reply.matched, format);
             complete(&reply.unreachable, "its sessions are not listed")
@@ -174,7 +175,7 @@ async fn kill(args: KillArgs, console: &Console) -> Result<Exit, Failure> {
     let options = Some(WriteOptions { reason, dry_run, ..WriteOptions::default() });
     let request = SessionRequest { ids: ids.clone(), all, options, ..filter.request() };
     let mut client = console.client().await?;
-    let reply = client.write(async |mut admin| admin.session_kill(request.clone()).await).await?;
+    let reply = client.write(rpc::SessionKill, &request).await?;
     match console.out.format {
         Format::Json | Format::Jsonl => {
             let object =

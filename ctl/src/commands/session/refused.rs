@@ -6,6 +6,7 @@ use clap::Args;
 use jiff::Timestamp;
 use posthouse_client::parse;
 use posthouse_client::replies;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListRefusalsReply, ListRefusalsRequest, Refusal};
 
 use crate::client::Client;
@@ -99,7 +100,7 @@ pub(in crate::commands) async fn find(
     client: &mut Client,
     request: ListRefusalsRequest,
 ) -> Result<ListRefusalsReply, Failure> {
-    client.read(async |mut admin| admin.list_refusals(request.clone()).await).await
+    client.read(rpc::ListRefusals, &request).await
 }
 
 /// The refusals, and what their replies mean.

@@ -1,6 +1,7 @@
 //! Reads the aliases and rewrites of the cluster.
 
 use posthouse_policy::address::MapKind;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListAddressRulesReply, ListAddressRulesRequest};
 
 use crate::client::Client;
@@ -15,7 +16,7 @@ pub(crate) async fn list(client: &mut Client, kind: MapKind) -> Result<ListAddre
     loop {
         let request =
             ListAddressRulesRequest { kind: kind.as_str().to_owned(), after: all.next.clone(), ..Default::default() };
-        let page = client.read(async |mut admin| admin.list_address_rules(request.clone()).await).await?;
+        let page = client.read(rpc::ListAddressRules, &request).await?;
         all.rules.extend(page.rules);
         (all.next, all.revision) = (page.next, page.revision);
         if all.next.is_empty() {

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use posthouse_proto::problem::Exit;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::AllowAgainRequest;
 
 use crate::console::Console;
@@ -28,7 +29,7 @@ pub(in crate::commands) async fn run(args: AllowArgs, is_front: bool, console: &
     let (schema, noun) = if is_front { ("front-allow", "front") } else { ("node-allow", "node") };
     let mut client = console.client().await?;
     let request = AllowAgainRequest { name: name.clone(), is_front, options: Some(write.options(false)) };
-    let reply = client.write(async |mut admin| admin.allow_again(request.clone()).await).await?;
+    let reply = client.write(rpc::AllowAgain, &request).await?;
     let more = if reply.changed { String::new() } else { format!("no {noun} of this name is kept out\n") };
     finish(
         console,

@@ -1,6 +1,7 @@
 //! The address ranges of connectors, read in pages and changed in batches.
 
 use posthouse_policy::state::HISTORY_OBJECTS_PER_CHANGE_MAX;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListAllowlistEntriesReply, ListAllowlistEntriesRequest};
 
 use crate::client::Client;
@@ -17,7 +18,7 @@ pub(crate) async fn pages(
 ) -> Result<ListAllowlistEntriesReply, Failure> {
     let mut all = ListAllowlistEntriesReply::default();
     loop {
-        let page = client.read(async |mut admin| admin.list_allowlist_entries(request.clone()).await).await?;
+        let page = client.read(rpc::ListAllowlistEntries, &request).await?;
         all.revision = page.revision;
         request.without = page.usage.as_ref().map(|usage| usage.unreachable.clone()).unwrap_or_default();
         all.usage = page.usage;

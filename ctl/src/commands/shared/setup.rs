@@ -1,6 +1,7 @@
 //! The first day: `status --setup` and `message test`.
 
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{SendTestMessageRequest, SetupStatusRequest};
 
 use super::nodes::complete;
@@ -10,7 +11,7 @@ use crate::error::{Exit, Failure};
 use crate::output::{self, Cell, Format, Out, Rows, Tone, ago};
 
 pub(crate) async fn status(out: Out, client: &mut Client) -> Result<Exit, Failure> {
-    let reply = client.read(async |mut admin| admin.setup_status(SetupStatusRequest {}).await).await?;
+    let reply = client.read(rpc::SetupStatus, &SetupStatusRequest {}).await?;
     out.list("status-setup", &reply, "steps", "name", || {
         let mut rows = Rows::new(&["STEP", "STATE", "EVIDENCE"]);
         for step in &reply.steps {
@@ -32,7 +33,7 @@ pub(crate) async fn status(out: Out, client: &mut Client) -> Result<Exit, Failur
 
 pub(crate) async fn send_test(console: &Console, recipient: String) -> Result<Exit, Failure> {
     let (mut client, request) = (console.client().await?, SendTestMessageRequest { recipient });
-    let reply = client.write(async |mut admin| admin.send_test_message(request.clone()).await).await?;
+    let reply = client.write(rpc::SendTestMessage, &request).await?;
     if !matches!(console.out.format, Format::Table | Format::Wide) {
         console.out.show("message-test", &reply, "id")?;
         return Ok(Exit::Done);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{TestChangeRequest, TestReply};
 
 use super::nodes::complete;
@@ -23,7 +24,7 @@ pub(crate) async fn unsaved(
     request: TestChangeRequest,
 ) -> Result<Exit, Failure> {
     client.set_timeout(console.global.timeout + TEST_TIME);
-    let reply = client.write(async |mut admin| admin.test_change(request.clone()).await).await?;
+    let reply = client.write(rpc::TestChange, &request).await?;
     let exit = print(console, "change-test", &reply);
     output::note("nothing was saved; to save it, leave out --test");
     exit

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     Connector, FailedHandshake, ListCertificatesReply, ListConnectorsReply, ListFailedHandshakesReply,
     ListFailedHandshakesRequest, ListRequest,
@@ -21,8 +22,7 @@ const REMEDIES_MAX: usize = 5;
 pub(super) async fn run(since: Duration, weak_only: bool, console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
     let request = ListFailedHandshakesRequest { since_secs: since.as_secs().max(1), weak_only, this_node_only: false };
-    let reply: ListFailedHandshakesReply =
-        client.read(async |mut admin| admin.list_failed_handshakes(request).await).await?;
+    let reply: ListFailedHandshakesReply = client.read(rpc::ListFailedHandshakes, &request).await?;
     console.out.list("tls-failed-handshakes", &reply, "handshakes", "source", || rows(&reply.handshakes))?;
     for node in &reply.unreachable {
         output::note(&format!("! {node} does not answer; its failed handshakes are missing"));
@@ -30,7 +30,7 @@ pub(super) async fn run(since: Duration, weak_only: bool, console: &Console) -> 
     // The list is the answer, also without remedies.
     if !reply.handshakes.is_empty()
         && let Ok(ListConnectorsReply { connectors, .. }) = connectors(&mut client).await
-        && let Ok(tls) = client.read(async |mut admin| admin.list_certificates(ListRequest::default()).await).await
+        && let Ok(tls) = client.read(rpc::ListCertificates, &ListRequest::default()).await
     {
         let mut seen = BTreeSet::new();
         let remedies = reply.handshakes.iter().filter_map(|handshake| remedy(handshake, &connectors, &tls));

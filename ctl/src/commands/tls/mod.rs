@@ -12,6 +12,7 @@ use posthouse_client::parse;
 use posthouse_import::certificate_files::{self, ServerCertificate};
 use posthouse_import::pem_file;
 use posthouse_policy::advice::command;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     Certificate, ImportCertificateRequest, IssueCertificateReply, IssueCertificateRequest, ListCertificatesReply,
     ListRequest, NameRequest, PutClientAuthoritiesRequest,
@@ -210,7 +211,7 @@ pub(crate) async fn run(command: TlsCommand, console: &Console) -> Result<Exit, 
 }
 
 async fn certificates(client: &mut Client) -> Result<ListCertificatesReply, Failure> {
-    client.read(async |mut admin| admin.list_certificates(ListRequest::default()).await).await
+    client.read(rpc::ListCertificates, &ListRequest::default()).await
 }
 
 async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {
@@ -245,7 +246,7 @@ async fn import(args: ImportArgs, console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
     let request =
         ImportCertificateRequest { name: name.clone(), chain_pem, key_pem, options: Some(write.options(false)) };
-    let reply = client.write(async |mut admin| admin.import_certificate(request.clone()).await).await?;
+    let reply = client.write(rpc::ImportCertificate, &request).await?;
     finish(console, &mut client, &write, reply, Deed::new("tls-import", CERTIFICATE.name, &name, "imported")).await
 }
 
@@ -265,7 +266,7 @@ async fn issue(args: IssueArgs, console: &Console) -> Result<Exit, Failure> {
         key_type,
         options: Some(write.options(false)),
     };
-    let reply = client.write(async |mut admin| admin.issue_certificate(request.clone()).await).await?;
+    let reply = client.write(rpc::IssueCertificate, &request).await?;
     let IssueCertificateReply { write: written, names, expires_at } = reply;
     let mut deed = Deed::new("tls-issue", CERTIFICATE.name, &name, "issued");
     deed.more = format!("for {}; expires {}\n", names.join(", "), due(&expires_at));
@@ -278,7 +279,7 @@ async fn delete(args: NamedArgs, console: &Console) -> Result<Exit, Failure> {
     let NamedArgs { name, write } = args;
     let mut client = console.client().await?;
     let request = NameRequest { name: name.clone(), options: Some(write.options(false)) };
-    match client.write(async |mut admin| admin.delete_certificate(request.clone()).await).await {
+    match client.write(rpc::DeleteCertificate, &request).await {
         Ok(reply) => {
             let deed = Deed::new("tls-delete", CERTIFICATE.name, &name, "deleted");
             finish(console, &mut client, &write, reply, deed).await
@@ -295,7 +296,7 @@ async fn put_client_ca(
 ) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
     let request = PutClientAuthoritiesRequest { pem, options: Some(write.options(false)) };
-    let reply = client.write(async |mut admin| admin.put_client_authorities(request.clone()).await).await?;
+    let reply = client.write(rpc::PutClientAuthorities, &request).await?;
     let deed = Deed::new("tls-client-ca", "CAs of", "client certificates", done);
     finish(console, &mut client, write, reply, deed).await
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use posthouse_client::parse;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{RotateAuthorityReply, RotateAuthorityRequest};
 use serde_json::json;
 use tokio::time::Instant;
@@ -90,5 +91,5 @@ pub(in crate::commands) async fn run(args: RotateArgs, console: &Console) -> Res
 
 async fn step(client: &mut Client, finish: bool, write: &WriteFlags) -> Result<RotateAuthorityReply, Failure> {
     let request = RotateAuthorityRequest { finish, options: Some(write.options(false)) };
-    client.write(async |mut admin| admin.rotate_authority(request.clone()).await).await
+    client.write(rpc::RotateAuthority, &request).await
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use posthouse_policy::connector::{RemoteIpRange, StepKind};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ExplainIpRequest, ListRequest};
 use serde::Serialize;
 
@@ -66,7 +67,7 @@ impl Checker {
         connector: Option<String>,
     ) -> Result<Self, Failure> {
         let mut cluster = console.client().await?;
-        let accepted = cluster.read(async |mut admin| admin.list_domains(ListRequest::default()).await).await?.domains;
+        let accepted = cluster.read(rpc::ListDomains, &ListRequest::default()).await?.domains;
         domains.0.extend(accepted.into_iter().map(|domain| domain.name));
         if domains.0.is_empty() {
             let cause = "the cluster has no accepted domain, so every client would seem to need the right to relay";
@@ -186,7 +187,7 @@ impl Checker {
     /// Whether the connector of a client offers no TLS.
     async fn lacks_tls(&mut self, session: &ExplainIpRequest) -> Result<bool, Failure> {
         let request = ExplainIpRequest { tls: true, user: String::new(), ..session.clone() };
-        let reply = self.cluster.read(async |mut admin| admin.explain_ip(request.clone()).await).await?;
+        let reply = self.cluster.read(rpc::ExplainIp, &request).await?;
         Ok(reply
             .steps
             .iter()
@@ -212,7 +213,7 @@ impl Checker {
         for (sender, recipients) in senders.iter().flat_map(|sender| groups.iter().map(move |group| (sender, group))) {
             let request =
                 ExplainIpRequest { sender: (*sender).to_owned(), recipients: recipients.clone(), ..session.clone() };
-            let reply = match self.cluster.read(async |mut admin| admin.explain_ip(request.clone()).await).await {
+            let reply = match self.cluster.read(rpc::ExplainIp, &request).await {
                 Ok(reply) => reply,
                 Err(failure) if failure.code() == code::CREDENTIAL_NOT_FOUND => {
                     let why = format!("the cluster does not know the login {}", session.user);

@@ -13,6 +13,7 @@ use posthouse_core::raft::ProposeError;
 use posthouse_policy::route::Alert;
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{Change, SealedSecret, SecretName};
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
@@ -95,8 +96,7 @@ pub(super) async fn test(context: &Context, request: v1::TestRequest) -> Result<
         context.alert_results.note(&view.state, &alert.name, (!result.ok).then_some(&result.detail));
         v1::TestReply { results: vec![result], ..Default::default() }
     };
-    Ok(test_everywhere(context, &request, here, |mut client, asked| async move { client.test_alert(asked).await })
-        .await)
+    Ok(test_everywhere(context, rpc::TestAlert, &request, here).await)
 }
 
 /// Sends a test from this node to a receiver, which need not be stored.

@@ -13,10 +13,11 @@ use posthouse_core::pki::{
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::{AuditEvent, Change, ClusterFacts, ClusterState, Member, NewAuthority, SealedSecret};
 use posthouse_proto::problem::{Exit, code};
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::shutdown::run_blocking;
 use time::OffsetDateTime;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::join::authority;
 use super::member_status;
@@ -160,11 +161,7 @@ fn sign_with_new(context: &Context, facts: &ClusterFacts) -> Result<NewAuthority
 /// Has every member store these data keys.
 async fn give_to_members(context: &Arc<Context>, keys: &DataKey) -> Result<(), Status> {
     let request = v1::AddDataKeyRequest { data_keys: keys.to_bytes() };
-    let (_, unreachable) = ask(context, "", |mut client| {
-        let request = request.clone();
-        async move { client.add_data_key(Request::new(request)).await }
-    })
-    .await;
+    let (_, unreachable) = ask(context, "", rpc::AddDataKey, &request).await;
     if !unreachable.is_empty() {
         let cause = format!("{} did not store the new data key", unreachable.join(", "));
         return Err(reject(code::PARTIAL, "the rotation is not finished; nothing was changed", cause));
@@ -195,9 +192,17 @@ fn finish_rotation(
 }
 
 /// Stores the data keys that another member sends, which include all that this one has.
-pub(crate) async fn add_data_key(context: &Context, request: &v1::AddDataKeyRequest) -> Result<(), Status> {
+pub(crate) async fn add_data_key(
+    context: &Context,
+    actor: &Actor,
+    request: &v1::AddDataKeyRequest,
+) -> Result<v1::AddDataKeyReply, Status> {
+    if !actor.is_member {
+        return Err(reject("PH-AUTH-001", "not permitted", "only members give each other data keys"));
+    }
     let keys = DataKey::from_bytes(&request.data_keys).map_err(|error| internal("these are no data keys", error))?;
-    store_data_keys(context, &keys).await
+    store_data_keys(context, &keys).await?;
+    Ok(v1::AddDataKeyReply {})
 }
 
 async fn store_data_keys(context: &Context, keys: &DataKey) -> Result<(), Status> {
@@ -207,4 +212,15 @@ async fn store_data_keys(context: &Context, keys: &DataKey) -> Result<(), Status
         .map_err(|error| internal("the data key cannot be stored", error))?;
     context.data_key.replace(keys);
     Ok(())
+}
+
+/// A new certificate for the administrator who calls.
+pub(crate) fn renew_administrator(
+    context: &Context,
+    actor: &Actor,
+    peer: &PeerInfo,
+    request: &v1::RenewCertificateRequest,
+) -> Result<v1::RenewCertificateReply, Status> {
+    let (chain_pem, ca_pem) = renew(context, peer, &request.certificate_pem, IdentityRole::Admin, &actor.who)?;
+    Ok(v1::RenewCertificateReply { chain_pem, ca_pem })
 }

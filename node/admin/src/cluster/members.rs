@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use posthouse_policy::advice::command;
 use posthouse_policy::shadow::Obstacle;
-use posthouse_policy::state::{Change, Member, MemberRole, MemberState};
+use posthouse_policy::state::{Change, MachineKind, Member, MemberRole, MemberState};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
 use tokio::time::Instant;
@@ -284,6 +284,26 @@ impl Context {
             "remove the node first, on any member: posthousectl node remove NAME; to give up the cluster, add --force",
         )))
     }
+}
+
+pub(crate) async fn set_weight(
+    context: &Context,
+    actor: &Actor,
+    request: v1::SetNodeWeightRequest,
+) -> Result<v1::WriteReply, Status> {
+    let v1::SetNodeWeightRequest { node, weight, options } = request;
+    write(context, actor, options, Change::SetMemberWeight { name: node, weight }, vec![]).await
+}
+
+/// Lets a node or front that was removed join again.
+pub(crate) async fn allow_again(
+    context: &Context,
+    actor: &Actor,
+    request: v1::AllowAgainRequest,
+) -> Result<v1::WriteReply, Status> {
+    let v1::AllowAgainRequest { name, is_front, options } = request;
+    let kind = if is_front { MachineKind::Front } else { MachineKind::Node };
+    write(context, actor, options, Change::AllowAgain { kind, name }, vec![]).await
 }
 
 #[cfg(test)]

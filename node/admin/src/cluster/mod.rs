@@ -125,6 +125,12 @@ pub(super) async fn status(context: &Context) -> v1::ClusterStatusReply {
     status
 }
 
+pub(super) async fn list_nodes(context: &Context) -> v1::ListNodesReply {
+    let nodes = status(context).await.members;
+    let unreachable = nodes.iter().filter(|member| !member.reachable).map(|member| member.name.clone()).collect();
+    v1::ListNodesReply { nodes, unreachable }
+}
+
 /// The status, the answers of the members that it is made of, and the warnings about them and the configuration.
 pub(super) async fn survey(
     context: &Context,

@@ -2,6 +2,7 @@
 //! million entries.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use posthouse_policy::advice::Warning;
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange, guard_counts};
@@ -204,6 +205,18 @@ pub(crate) async fn remove(
     let (ranges, warnings) = convert::ranges(&request.ranges)?;
     let change = Change::RemoveAllowlistEntries { connector: request.connector, ranges };
     write(context, actor, request.options, change, warnings).await
+}
+
+/// As [`list`], with usage if the request asks for it.
+pub(crate) async fn list_with_usage(
+    context: &Arc<Context>,
+    request: &v1::ListAllowlistEntriesRequest,
+) -> Result<v1::ListAllowlistEntriesReply, Status> {
+    let mut reply = list(&context.view(), request)?;
+    if request.with_usage {
+        reply.usage = Some(crate::records::usage::of_entries(context, &mut reply.entries, &request.without).await?);
+    }
+    Ok(reply)
 }
 
 /// One page of entries, by connector and range.

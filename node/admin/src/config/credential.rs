@@ -317,3 +317,20 @@ pub(crate) async fn test(
         ..Default::default()
     })
 }
+
+/// Lists the logins, with usage if the request asks for it.
+pub(crate) async fn list(context: &Arc<Context>, request: &v1::ListRequest) -> v1::ListCredentialsReply {
+    let view = context.view();
+    let now_ms = now_ms();
+    let credentials = view.state.credentials.values().map(|found| convert::credential_out(found, now_ms));
+    let mut credentials: Vec<v1::Credential> = credentials.collect();
+    let usage = match request.with_usage {
+        true => Some(crate::records::usage::of_credentials(context, &mut credentials).await),
+        false => None,
+    };
+    v1::ListCredentialsReply { credentials, revision: view.revision, usage }
+}
+
+pub(crate) fn deletion(user: String) -> Change {
+    Change::DeleteCredential { user: user.trim().to_lowercase() }
+}

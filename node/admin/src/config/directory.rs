@@ -9,6 +9,7 @@ use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::credential::{Credential, Directory};
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{Change, ClusterState, SecretName, StateView};
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
@@ -181,8 +182,7 @@ pub(crate) async fn test(context: &Context, request: v1::TestRequest) -> Result<
             unreachable: Vec::new(),
         }
     };
-    Ok(test_everywhere(context, &request, here, |mut client, asked| async move { client.test_directory(asked).await })
-        .await)
+    Ok(test_everywhere(context, rpc::TestDirectory, &request, here).await)
 }
 
 /// The results of this node's test, which are in the order of the servers.

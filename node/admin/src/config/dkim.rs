@@ -6,6 +6,7 @@ use std::sync::Arc;
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::state::{Change, ClusterState, DkimDomain, DkimKey, SecretName, Versioned};
 use posthouse_proto::problem::code;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
@@ -13,7 +14,7 @@ use posthouse_smtp::mail::dkim_import::DkimImportError;
 use posthouse_smtp::mail::dkim_key::{
     DkimAlgorithm, FoundRecord, NewDkimKey, quoted_strings, record_name, record_text,
 };
-use tonic::{Request, Status};
+use tonic::Status;
 
 use crate::context::Context;
 use crate::convert::bare;
@@ -227,11 +228,7 @@ pub(crate) async fn check(
             return (Vec::new(), Vec::new());
         }
         let asked = v1::CheckDkimKeysRequest { this_node_only: true, ..request.clone() };
-        ask(context, "", |mut client| {
-            let asked = asked.clone();
-            async move { client.check_dkim_keys(Request::new(asked)).await }
-        })
-        .await
+        ask(context, "", rpc::CheckDkimKeys, &asked).await
     };
     let (mut keys, (came, unreachable)) = tokio::join!(here, others);
     keys.extend(came.into_iter().flat_map(|other| other.keys));

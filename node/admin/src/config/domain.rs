@@ -1,6 +1,6 @@
 //! Accepted domains in the Admin API: add, change and remove.
 
-use posthouse_policy::state::Change;
+use posthouse_policy::state::{Change, StateView};
 use posthouse_proto::v1;
 use tonic::Status;
 
@@ -38,4 +38,9 @@ pub(crate) async fn delete(
     let v1::NameRequest { name, options } = request;
     let change = Change::DeleteDomain { name: convert::bare(&name) };
     write(context, actor, options, change, vec![]).await
+}
+
+pub(crate) fn list(view: &StateView) -> v1::ListDomainsReply {
+    let domains = view.state.domains.values().map(convert::domain_out).collect();
+    v1::ListDomainsReply { domains, revision: view.revision }
 }

@@ -227,6 +227,16 @@ fn shown(name: &str, value: Option<&Value>) -> String {
     }
 }
 
+pub(crate) async fn rollback(
+    context: &Context,
+    actor: &Actor,
+    request: v1::RollbackRequest,
+) -> Result<v1::WriteReply, Status> {
+    let v1::RollbackRequest { to, object, options } = request;
+    let object = if object.is_empty() { None } else { Some(object) };
+    write(context, actor, options, Change::Rollback { to, object }, vec![]).await
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

@@ -31,13 +31,11 @@ use tonic::Status;
 
 use crate::context::Context;
 use crate::problem::reject;
-use crate::write::{Actor, write};
+use crate::write::{Actor, write_by_name};
 
 /// Passes one change of a configuration file to the module of its kind.
 async fn dispatch(context: &Arc<Context>, actor: &Actor, change: Option<Requested>) -> Result<v1::WriteReply, Status> {
-    let delete = async |request: v1::NameRequest, change: fn(String) -> Change| {
-        write(context, actor, request.options, change(request.name), vec![]).await
-    };
+    let delete = |request, change| write_by_name(context, actor, request, change);
     match change {
         Some(Requested::PutConnector(request)) => connector::put(context, actor, request).await,
         Some(Requested::DeleteConnector(request)) => delete(request, |name| Change::DeleteConnector { name }).await,
@@ -50,9 +48,7 @@ async fn dispatch(context: &Arc<Context>, actor: &Actor, change: Option<Requeste
         Some(Requested::PutCredential(request)) => {
             credential::put(context, actor, request).await.map(|reply| reply.write.unwrap_or_default())
         }
-        Some(Requested::DeleteCredential(request)) => {
-            delete(request, |name| Change::DeleteCredential { user: name.trim().to_lowercase() }).await
-        }
+        Some(Requested::DeleteCredential(request)) => delete(request, credential::deletion).await,
         Some(Requested::ImportCertificate(request)) => tls::import(context, actor, request).await,
         Some(Requested::DeleteCertificate(request)) => delete(request, |name| Change::DeleteCertificate { name }).await,
         Some(Requested::PutClientAuthorities(request)) => tls::put_client_authorities(context, actor, request).await,

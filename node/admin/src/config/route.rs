@@ -164,3 +164,7 @@ pub(crate) fn destination(route: &SendConnector) -> String {
     }
     route.smart_hosts.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
+
+pub(crate) fn list(view: &StateView) -> v1::ListRoutesReply {
+    v1::ListRoutesReply { routes: view.state.routes.values().map(route_out).collect(), revision: view.revision }
+}

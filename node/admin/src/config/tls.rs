@@ -11,11 +11,12 @@ use posthouse_core::tls::{certified_key, client_authorities, issue_certificate};
 use posthouse_policy::advice::Warning;
 use posthouse_policy::state::{Certificate, CertificateName, Change, ClusterState, SecretName, StateView, Versioned};
 use posthouse_proto::problem::code;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
 use time::OffsetDateTime;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use crate::cluster::join::authority;
 use crate::context::Context;
@@ -305,9 +306,7 @@ pub(crate) async fn failed_handshakes(
     let mut unreachable = Vec::new();
     if !request.this_node_only {
         let asked = v1::ListFailedHandshakesRequest { this_node_only: true, ..request };
-        let (came, missing) =
-            ask(context, "", |mut client| async move { client.list_failed_handshakes(Request::new(asked)).await })
-                .await;
+        let (came, missing) = ask(context, "", rpc::ListFailedHandshakes, &asked).await;
         handshakes.extend(came.into_iter().flat_map(|reply: v1::ListFailedHandshakesReply| reply.handshakes));
         unreachable = missing;
     }

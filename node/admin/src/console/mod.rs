@@ -15,14 +15,14 @@ use posthouse_console::{Caller, Console, Transport};
 use posthouse_core::counts::Counts;
 use posthouse_core::pki::{PeerIdentity, PeerInfo};
 use posthouse_outbound::Outbound;
-use posthouse_proto::v1::{admin_server::AdminServer, visitors_server::VisitorsServer};
+use posthouse_proto::rpc::AdminServer;
+use posthouse_proto::v1::visitors_server::VisitorsServer;
 use tonic::service::Routes;
 use tower::ServiceExt;
 
 use super::context::{Context, ContextSlot};
 use super::peers::hurried;
-use super::rights::Right;
-use super::service::AdminService;
+use super::service::{AdminService, lowest_right};
 pub use listener::serve;
 use visitors::VisitorsService;
 
@@ -49,5 +49,5 @@ pub fn new(context: &Arc<Context>, counts: Counts, outbound: Arc<Outbound>) -> C
         let answer = routes.clone().oneshot(request);
         async move { if caller.is_some_and(|caller| caller.is_hurried) { hurried(answer).await } else { answer.await } }
     }));
-    Console::new(transport, |call| Right::from(call).role())
+    Console::new(transport, |call| lowest_right(call).role())
 }

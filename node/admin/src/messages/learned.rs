@@ -6,15 +6,15 @@ use std::time::Duration;
 use posthouse_core::directory::AccountRefusal;
 use posthouse_policy::credential::Credential;
 use posthouse_proto::problem::code;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
-use tokio::time::timeout;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use crate::config::directory;
 use crate::config::explain::explain_ip;
 use crate::context::Context;
-use crate::peers::ask;
+use crate::peers::{ask, ask_within};
 use crate::problem::{not_found, reject};
 
 /// Wait for the other nodes when a device is explained. Usually they know nothing more.
@@ -45,11 +45,7 @@ pub(crate) async fn list(
     let mut reply = v1::ListLearnedRefusalsReply { refusals: here.collect(), unreachable: Vec::new() };
     if !request.this_node_only {
         let asked = v1::ListLearnedRefusalsRequest { this_node_only: true, ..request.clone() };
-        let (came, unreachable) = ask(context, "", |mut client| {
-            let asked = asked.clone();
-            async move { client.list_learned_refusals(Request::new(asked)).await }
-        })
-        .await;
+        let (came, unreachable) = ask(context, "", rpc::ListLearnedRefusals, &asked).await;
         reply.refusals.extend(came.into_iter().flat_map(|other| other.refusals));
         reply.refusals.sort_by(|a, b| (&a.route, &a.recipient, &a.node).cmp(&(&b.route, &b.recipient, &b.node)));
         reply.unreachable = unreachable;
@@ -73,11 +69,7 @@ pub(crate) async fn forget(
     let mut reply = v1::ForgetLearnedRefusalsReply { forgotten, unreachable: Vec::new() };
     if !request.this_node_only {
         let asked = v1::ForgetLearnedRefusalsRequest { this_node_only: true, ..request.clone() };
-        let (came, unreachable) = ask(context, "", |mut client| {
-            let asked = asked.clone();
-            async move { client.forget_learned_refusals(Request::new(asked)).await }
-        })
-        .await;
+        let (came, unreachable) = ask(context, "", rpc::ForgetLearnedRefusals, &asked).await;
         reply.forgotten += came.iter().map(|other| other.forgotten).sum::<u64>();
         reply.unreachable = unreachable;
     }
@@ -114,14 +106,7 @@ pub(crate) async fn explain(
         return Ok(reply);
     }
     let asked = v1::ExplainIpRequest { this_node_only: true, ..request };
-    let (came, _) = ask(context, "", |mut client| {
-        let asked = asked.clone();
-        async move {
-            let answer = timeout(OTHERS_TIMEOUT, client.explain_ip(Request::new(asked))).await;
-            answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
-        }
-    })
-    .await;
+    let came = ask_within(context, OTHERS_TIMEOUT, rpc::ExplainIp, &asked).await;
     // A node that does not have the newest configuration yet may refuse for another reason.
     let refused = came.into_iter().find(|other| other.verdict != "accept" && other.refused_by_next_hop);
     Ok(refused.unwrap_or(reply))

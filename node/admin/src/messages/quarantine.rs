@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_storage::spool::QuarantinedMessage;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::queue::ids;
 use crate::context::Context;
@@ -72,15 +73,7 @@ pub(crate) async fn decide(
         let mut said = options;
         said.reason = format!("{} {}", actor.who, said.reason).trim().to_owned();
         let asked = v1::QuarantineRequest { this_node_only: true, options: Some(said), ..request };
-        let (came, unreachable, errors) = ask_some(
-            context,
-            |_| true,
-            |mut client| {
-                let asked = asked.clone();
-                async move { client.queue_quarantine(Request::new(asked)).await }
-            },
-        )
-        .await;
+        let (came, unreachable, errors) = ask_some(context, &|_| true, rpc::QueueQuarantine, &asked).await;
         reply.messages.extend(came.into_iter().flat_map(|other| other.messages));
         (reply.unreachable, reply.errors) = (unreachable, errors);
     }

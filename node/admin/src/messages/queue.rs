@@ -15,13 +15,13 @@ use posthouse_policy::connector::RemoteIpRange;
 use posthouse_policy::route::SmartHost;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::queue::add_holds;
-use posthouse_proto::v1::{self, admin_client::AdminClient};
+use posthouse_proto::rpc::{self, Payload, Rpc};
+use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_smtp::mail::{AddressError, AddressFilter, Domain};
 use posthouse_storage::spool::{MessageId, TrackingStatus};
 use tokio::time::Instant;
-use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use super::tracking::{message_addresses, needs_new_nodes};
 use crate::context::Context;
@@ -66,21 +66,19 @@ impl Verb {
 
 /// Searches this node's queue and asks the other nodes at the same time. Returns this node's result first. A request
 /// with positions to continue from only goes to the nodes that it names.
-pub(crate) async fn ask_all<O, T, F>(
+pub(crate) async fn ask_all<O, Q: Payload, R: Payload>(
     context: &Context,
     request: &v1::QueueRequest,
     search: impl Future<Output = Result<O, QueueError>>,
-    call: impl Fn(AdminClient<Channel>) -> F,
-) -> Result<(Option<O>, Vec<T>, Vec<String>), Status>
-where
-    F: Future<Output = Result<Response<T>, Status>>,
-{
+    rpc: Rpc<Q, R>,
+    asked: &Q,
+) -> Result<(Option<O>, Vec<R>, Vec<String>), Status> {
     let node = request.node.as_str();
     let goes_on = |name: &str| request.after.is_empty() || request.after.contains_key(name);
     let here = includes_us(context, node) && goes_on(&context.node_name);
     let here = OptionFuture::from(here.then_some(search));
     let wanted = |name: &str| !request.this_node_only && (node.is_empty() || name == node) && goes_on(name);
-    let others = ask_queues(context, wanted, call);
+    let others = ask_queues(context, &wanted, rpc, asked);
     let (here, (came, silent, _)) = tokio::join!(here, others);
     let mut unreachable = Vec::new();
     let found = here.map(|answer| own(context, answer, &mut unreachable)).transpose()?.flatten();
@@ -268,11 +266,8 @@ pub(crate) async fn summary(
     // Before the search: what arrives meanwhile may be missing from it.
     let arriving = context.arriving();
     let asked = forward(&request);
-    let (own, came, unreachable) = ask_all(context, &request, context.queue.summary(&filter, stretch), |mut client| {
-        let asked = asked.clone();
-        async move { client.queue_summary(Request::new(asked)).await }
-    })
-    .await?;
+    let (own, came, unreachable) =
+        ask_all(context, &request, context.queue.summary(&filter, stretch), rpc::QueueSummary, &asked).await?;
     let mut reply = v1::QueueSummaryReply { unreachable, ..Default::default() };
     if let Some((own, next)) = own {
         reply.arriving = arriving;
@@ -323,11 +318,7 @@ pub(crate) async fn list(context: &Arc<Context>, request: v1::QueueRequest) -> R
         let (messages, next) = context.queue.list_span(&filter, stretch, limit).await?;
         Ok((QueueList { matched: messages.len() as u64, messages }, next))
     };
-    let (own, came, unreachable) = ask_all(context, &request, search, |mut client| {
-        let asked = asked.clone();
-        async move { client.queue_list(Request::new(asked)).await }
-    })
-    .await?;
+    let (own, came, unreachable) = ask_all(context, &request, search, rpc::QueueList, &asked).await?;
     let mut reply = v1::QueueListReply { unreachable, ..Default::default() };
     if let Some((found, next)) = own {
         reply.arriving = arriving;
@@ -533,23 +524,18 @@ async fn change_elsewhere(
     context: &Context,
     asked: &v1::QueueRequest,
     verb: Verb,
-    wanted: impl Fn(&str) -> bool,
+    wanted: impl Fn(&str) -> bool + Sync,
     reply: &mut v1::QueueChangeReply,
 ) {
-    let (came, unreachable, errors) = ask_queues(context, wanted, |mut client| {
-        let asked = asked.clone();
-        async move {
-            match verb {
-                Verb::Retry => client.queue_retry(Request::new(asked)).await,
-                Verb::Delete => client.queue_delete(Request::new(asked)).await,
-                Verb::Bounce => client.queue_bounce(Request::new(asked)).await,
-                Verb::Redirect => client.queue_redirect(Request::new(asked)).await,
-                Verb::Hold => client.queue_hold(Request::new(asked)).await,
-                Verb::Release => client.queue_release(Request::new(asked)).await,
-            }
-        }
-    })
-    .await;
+    let call = match verb {
+        Verb::Retry => rpc::QueueRetry,
+        Verb::Delete => rpc::QueueDelete,
+        Verb::Bounce => rpc::QueueBounce,
+        Verb::Redirect => rpc::QueueRedirect,
+        Verb::Hold => rpc::QueueHold,
+        Verb::Release => rpc::QueueRelease,
+    };
+    let (came, unreachable, errors) = ask_queues(context, &wanted, call, asked).await;
     for other in came {
         reply.changed += other.changed;
         reply.left += other.left;

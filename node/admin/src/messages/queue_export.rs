@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt};
 use posthouse_proto::problem::code;
-use posthouse_proto::v1::{self, admin_client::AdminClient};
+use posthouse_proto::rpc::{self, AdminClient};
+use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use posthouse_storage::spool::{
     MessageUpdate, REPLY_BYTES_MAX, SpoolError, StoredMessage, TrackingEvent, TrackingEventKind, cut,
 };
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::queue::ids;
 use crate::context::Context;
@@ -98,9 +99,9 @@ async fn there(context: &Context, actor: &Actor, request: v1::QueueReadRequest) 
     // An empty node name makes the other node read its own message and not forward the request again.
     let asked = v1::QueueReadRequest { node: String::new(), reason, ..request };
     // A connection of its own, so that a slow reader does not delay traffic between members.
-    let mut client = AdminClient::new(context.dialer.own_channel(&member.rpc_address, &member.name));
-    let begun = tokio::time::timeout(NODE_TIMEOUT, client.queue_read(Request::new(asked))).await;
-    let parts = begun.map_err(|_| silent(&name))?.map_err(|status| told(&name, status))?.into_inner();
+    let client = AdminClient::new(context.dialer.own_channel(&member.rpc_address, &member.name));
+    let begun = tokio::time::timeout(NODE_TIMEOUT, client.open(rpc::QueueRead, &asked)).await;
+    let parts = begun.map_err(|_| silent(&name))?.map_err(|status| told(&name, status))?;
     Ok(Box::pin(stream::unfold(Some((parts, name)), |reading| async move {
         let (mut parts, name) = reading?;
         match tokio::time::timeout(NODE_TIMEOUT, parts.message()).await {

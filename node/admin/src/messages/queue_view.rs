@@ -5,16 +5,19 @@ use std::sync::Arc;
 
 use posthouse_core::queue::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShownMessage};
 use posthouse_policy::route::{QueueAction, QueueRule};
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::rfc3339;
 use posthouse_smtp::mail::ReversePath;
 use posthouse_storage::spool::{RecipientState, Redirect};
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::queue::{ask_all, filter, ids, message_out, more, own, stretch};
 use crate::context::Context;
 use crate::peers::{ask, unknown_node};
 use crate::problem::reject;
+use crate::rights::Right;
+use crate::write::Actor;
 
 /// Counts the messages of all nodes by a common property and by age.
 pub(crate) async fn shape(
@@ -40,11 +43,7 @@ pub(crate) async fn shape(
     let rows_max = if wanted.in_pages { usize::MAX } else { SHAPE_ROWS_MAX };
     let arriving = context.arriving();
     let search = context.queue.shape(&meant, by, stretch, rows_max);
-    let (own, came, unreachable) = ask_all(context, &wanted, search, |mut client| {
-        let asked = asked.clone();
-        async move { client.queue_shape(Request::new(asked)).await }
-    })
-    .await?;
+    let (own, came, unreachable) = ask_all(context, &wanted, search, rpc::QueueShape, &asked).await?;
     let mut rows: BTreeMap<String, v1::QueueShapeRow> = BTreeMap::new();
     let mut reply = v1::QueueShapeReply { unreachable, ..Default::default() };
     if let Some((own, messages, next)) = own {
@@ -85,7 +84,7 @@ fn add(rows: &mut BTreeMap<String, v1::QueueShapeRow>, row: v1::QueueShapeRow) {
 }
 
 /// Shows one message from the node that has it.
-pub(crate) async fn show(context: &Arc<Context>, request: v1::QueueShowRequest) -> Result<v1::QueueShowReply, Status> {
+async fn show(context: &Arc<Context>, request: v1::QueueShowRequest) -> Result<v1::QueueShowReply, Status> {
     let id = ids(std::slice::from_ref(&request.id))?.into_iter().next();
     let Some(id) = id else { return Ok(v1::QueueShowReply::default()) };
     let mut reply = v1::QueueShowReply { arriving: context.arriving(), ..Default::default() };
@@ -98,11 +97,7 @@ pub(crate) async fn show(context: &Arc<Context>, request: v1::QueueShowRequest) 
         return Ok(reply);
     }
     let asked = v1::QueueShowRequest { this_node_only: true, ..request };
-    let (came, unreachable) = ask(context, "", |mut client| {
-        let asked = asked.clone();
-        async move { client.queue_show(Request::new(asked)).await }
-    })
-    .await;
+    let (came, unreachable) = ask(context, "", rpc::QueueShow, &asked).await;
     reply.unreachable.extend(unreachable);
     for other in came {
         if other.found {
@@ -171,4 +166,17 @@ fn redirection_out(said: &Redirect) -> v1::Redirection {
         by: said.by.clone(),
         at: rfc3339(said.at_ms),
     }
+}
+
+/// As [`show`], without subject and header for a caller who may not see them.
+pub(crate) async fn show_to(
+    context: &Arc<Context>,
+    actor: &Actor,
+    request: v1::QueueShowRequest,
+) -> Result<v1::QueueShowReply, Status> {
+    let mut reply = show(context, request).await?;
+    if !actor.has(Right::for_subjects(&context.view().state)) {
+        (reply.subject, reply.header) = Default::default();
+    }
+    Ok(reply)
 }

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use posthouse_core::queue::Run;
 use posthouse_policy::state::{StateView, Task};
-use posthouse_proto::v1::{self, admin_client::AdminClient};
+use posthouse_proto::rpc;
+use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::Mailbox;
 use posthouse_storage::spool::{
     MessageId, RESENDS_MAX, ResendOrder, RetainedPage, RetainedPosition, Spool, SpoolError, TrackingFilter,
     TrackingStatus,
 };
-use tonic::transport::Channel;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::tracking::{messages, needs_new_nodes};
 use crate::context::Context;
@@ -204,14 +204,8 @@ pub(crate) async fn resend(
         let mut said = options;
         said.reason = format!("{} {}", actor.who, said.reason).trim().to_owned();
         let asked = v1::MessageResendRequest { this_node_only: true, options: Some(said), ..request.clone() };
-        let (came, unreachable, errors) = ask_some(context, goes_on, |mut client| {
-            let asked = asked.clone();
-            async move {
-                let asked = Request::new(asked);
-                if purges { client.message_purge(asked).await } else { client.message_resend(asked).await }
-            }
-        })
-        .await;
+        let call = if purges { rpc::MessagePurge } else { rpc::MessageResend };
+        let (came, unreachable, errors) = ask_some(context, &goes_on, call, &asked).await;
         for other in came {
             reply.changed += other.changed;
             reply.ids.extend(other.ids);
@@ -267,11 +261,7 @@ async fn acknowledge(context: &Context, actor: &Actor, request: v1::MessageResen
     }
     if !request.this_node_only {
         let asked = v1::MessageResendRequest { this_node_only: true, ..request };
-        let call = |mut client: AdminClient<Channel>| {
-            let asked = asked.clone();
-            async move { client.message_purge(Request::new(asked)).await }
-        };
-        let (came, unreachable, errors) = ask_some(context, |_| true, call).await;
+        let (came, unreachable, errors) = ask_some(context, &|_| true, rpc::MessagePurge, &asked).await;
         for other in came {
             reply.changed += other.changed;
             reply.unreachable.extend(other.unreachable);

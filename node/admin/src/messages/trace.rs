@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures_util::future::OptionFuture;
 use posthouse_client::messages::subject;
 use posthouse_core::queue::MessageState;
+use posthouse_proto::rpc;
 use posthouse_proto::tracking::{RESCUE_LEVEL, merge};
 use posthouse_proto::v1::{self, MessageTraceReply, MessageTraceRequest, TracedMessage};
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -93,7 +94,7 @@ async fn of_journals(
     let (spools, mut reply) =
         (spools_with_more(&reading, &period), MessageTraceReply { messages: found, ..Default::default() });
     let asked = &MessageTraceRequest { this_node_only: true, after: places(before), ..request.clone() };
-    let others = reading.ask_older(&spools, &[], |mut client| async move { client.message_trace(asked.clone()).await });
+    let others = reading.ask_older(&spools, &[], rpc::MessageTrace, asked);
     let here =
         OptionFuture::from(spools.contains(&context.node_name).then(|| of_spool(context, asked, filter.clone())));
     let (here, others) = tokio::join!(here, others);
@@ -165,7 +166,7 @@ async fn ask_queues(context: &Context, reading: &Reading<'_>, found: &mut [Trace
         ..Default::default()
     };
     let is_asked = |name: &str| answers(reading, name) && !reading.is(name, GapCause::OlderVersion);
-    let others = ask_some(context, is_asked, |mut client| async move { client.message_trace(asked.clone()).await });
+    let others = ask_some(context, &is_asked, rpc::MessageTrace, asked);
     let was_moving = !context.arriving().is_empty();
     let here = of_spool(context, asked, TrackingFilter { limit: ids.len(), ids, ..Default::default() });
     let (here, (mut spools, ..)) = tokio::join!(here, others);
@@ -208,7 +209,7 @@ async fn of_queues(
     let goes_on = |name: &str| request.after.is_empty() || request.after.contains_key(name);
     let asked = &MessageTraceRequest { this_node_only: true, ..request.clone() };
     let here = OptionFuture::from(goes_on(&context.node_name).then(|| of_spool(context, request, filter)));
-    let others = ask_some(context, goes_on, |mut client| async move { client.message_trace(asked.clone()).await });
+    let others = ask_some(context, &goes_on, rpc::MessageTrace, asked);
     let (here, (came, unreachable, _)) = tokio::join!(here, others);
     let mut reply = MessageTraceReply { unreachable, ..Default::default() };
     for other in here.transpose()?.into_iter().chain(came) {
@@ -287,13 +288,7 @@ pub(crate) async fn export(
             spools = spools_with_more(&reading, &accepted);
         }
         let asked = &v1::MessageExportRequest { this_node_only: true, ..request.clone() };
-        others = reading
-            .ask_older(
-                &spools,
-                &request.without,
-                |mut client| async move { client.message_export(asked.clone()).await },
-            )
-            .await;
+        others = reading.ask_older(&spools, &request.without, rpc::MessageExport, asked).await;
         v1::UsageScope { gaps: reply.gaps, unreachable: reply.unreachable, .. } =
             reading.scope(&[Kind::TRACKING], &period);
         let earlier = reading.scope(&[Kind::TRACKING], &accepted).gaps.into_iter();

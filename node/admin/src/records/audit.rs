@@ -8,7 +8,7 @@ use posthouse_storage::journal::Kind;
 use posthouse_storage::spool::cut;
 use serde::Serialize;
 use serde_json::Value;
-use tonic::{Response, Status};
+use tonic::Status;
 
 use super::page::Page;
 use super::reading::Reading;
@@ -77,11 +77,7 @@ impl<'a> Audit<'a> {
     }
 
     /// Records the result. `count` is what the call has found or changed.
-    pub(crate) async fn end<T>(
-        self,
-        result: Result<T, Status>,
-        count: impl FnOnce(&T) -> usize,
-    ) -> Result<Response<T>, Status> {
+    pub(crate) async fn end<T>(self, result: Result<T, Status>, count: impl FnOnce(&T) -> usize) -> Result<T, Status> {
         self.end_test(result, |reply| Some(count(reply))).await
     }
 
@@ -90,7 +86,7 @@ impl<'a> Audit<'a> {
         mut self,
         result: Result<T, Status>,
         count: impl FnOnce(&T) -> Option<usize>,
-    ) -> Result<Response<T>, Status> {
+    ) -> Result<T, Status> {
         if let Some(mut action) = self.action.take() {
             (action.count, action.error) = match &result {
                 Ok(reply) => {
@@ -103,7 +99,7 @@ impl<'a> Audit<'a> {
         if self.waits {
             self.context.journal.replicate().await;
         }
-        result.map(Response::new)
+        result
     }
 }
 

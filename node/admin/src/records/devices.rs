@@ -11,6 +11,7 @@ use posthouse_core::records::devices::{DAYS, Device};
 use posthouse_policy::connector::{OverQuota, RemoteIpRange, SMTP_PORT};
 use posthouse_policy::limits::QuotaAccount;
 use posthouse_policy::state::StateView;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
@@ -111,8 +112,7 @@ pub(crate) async fn read(
         .await;
     let client_ip = range.map(|range| range.to_string()).unwrap_or_default();
     let asked = &v1::ListDevicesRequest { this_node_only: true, client_ip, ..v1::ListDevicesRequest::default() };
-    for other in reading.ask_older(&[], &[], |mut client| async move { client.list_devices(asked.clone()).await }).await
-    {
+    for other in reading.ask_older(&[], &[], rpc::ListDevices, asked).await {
         reading.note_older(other.complete.as_ref());
         found = run_blocking(move || merged(found.into_iter().chain(other.devices))).await;
     }

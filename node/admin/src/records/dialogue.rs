@@ -8,11 +8,12 @@ use std::time::Duration;
 use futures_util::stream::{self, Stream, StreamExt};
 use posthouse_core::records::protocol_log::{LiveLine, LiveListener, Sessions, search};
 use posthouse_policy::connector::RemoteIpRange;
-use posthouse_proto::v1::{self, admin_client::AdminClient};
+use posthouse_proto::rpc::{self, AdminClient, Replies};
+use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Request, Status, Streaming};
 
 use super::sessions::source;
 use crate::context::Context;
@@ -71,11 +72,7 @@ pub(crate) async fn read(
         }
         let own = v1::LogSessionRequest { this_node_only: true, node: String::new(), ..sessions.clone() };
         let asked = v1::ReadSessionsRequest { sessions: Some(own), ..request.clone() };
-        ask(context, &sessions.node, |mut client| {
-            let asked = asked.clone();
-            async move { client.read_sessions(Request::new(asked)).await }
-        })
-        .await
+        ask(context, &sessions.node, rpc::ReadSessions, &asked).await
     };
     let (here, (came, unreachable)) = tokio::join!(here, there);
     let here = here.map_err(|error| internal("the protocol log cannot be read", error))?;
@@ -165,7 +162,7 @@ struct There {
     channel: Channel,
     name: String,
     asked: v1::LogSessionRequest,
-    lines: Option<Streaming<v1::SessionLine>>,
+    lines: Option<Replies<v1::SessionLine>>,
     /// Whether it was last reported as unreachable.
     is_away: bool,
 }
@@ -206,10 +203,9 @@ impl There {
         }
     }
 
-    async fn begin(&self) -> Option<Streaming<v1::SessionLine>> {
-        let mut client = AdminClient::new(self.channel.clone());
-        let call = client.log_session(Request::new(self.asked.clone()));
-        Some(tokio::time::timeout(SILENCE, call).await.ok()?.ok()?.into_inner())
+    async fn begin(&self) -> Option<Replies<v1::SessionLine>> {
+        let call = AdminClient::new(self.channel.clone()).open(rpc::LogSession, &self.asked);
+        tokio::time::timeout(SILENCE, call).await.ok()?.ok()
     }
 
     /// Returns a line only when the state changes.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use posthouse_core::telemetry::{LogLine, RecentLines, recent_log};
 use posthouse_policy::connector::RemoteIpRange;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::shutdown::run_blocking;
 use serde_json::Value;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::sessions::source;
 use crate::context::Context;
@@ -79,11 +80,7 @@ pub(crate) async fn read(context: &Arc<Context>, request: v1::ReadLogRequest) ->
     }
     if !request.this_node_only {
         let asked = v1::ReadLogRequest { this_node_only: true, ..request.clone() };
-        let (came, unreachable) = ask(context, &request.node, |mut client| {
-            let asked = asked.clone();
-            async move { client.read_log(Request::new(asked)).await }
-        })
-        .await;
+        let (came, unreachable) = ask(context, &request.node, rpc::ReadLog, &asked).await;
         for other in came {
             reply.lines.extend(other.lines);
             reply.next.extend(other.next);

@@ -6,11 +6,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use posthouse_core::records::journal::Coverage;
-use posthouse_proto::v1::{self, admin_client::AdminClient};
+use posthouse_proto::rpc::{Payload, Rpc};
+use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_storage::journal::{Gap, GapCause, JournalError, JournalStore, Kind, Tail};
-use tonic::transport::Channel;
-use tonic::{Response, Status};
 
 use crate::context::Context;
 use crate::peers::{ask_some, patience};
@@ -63,20 +62,18 @@ impl<'a> Reading<'a> {
     }
 
     /// Asks the nodes without journals, and the `further` nodes; not the nodes that have failed before (`without`).
-    pub(crate) async fn ask_older<T, F>(
+    pub(crate) async fn ask_older<Q: Payload, R: Payload>(
         &mut self,
         further: &[String],
         without: &[String],
-        call: impl Fn(AdminClient<Channel>) -> F,
-    ) -> Vec<T>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
+        rpc: Rpc<Q, R>,
+        request: &Q,
+    ) -> Vec<R> {
         let names =
             self.coverage.members.keys().filter(|name| self.only.is_none() && self.is(name, GapCause::OlderVersion));
         let (skipped, older): (Vec<String>, Vec<String>) = names.cloned().partition(|name| without.contains(name));
         let is_wanted = |name: &str| older.iter().chain(further).any(|one| one == name && !without.contains(one));
-        let (came, unreachable, _) = ask_some(self.context, is_wanted, call).await;
+        let (came, unreachable, _) = ask_some(self.context, &is_wanted, rpc, request).await;
         self.older.extend(older.into_iter().filter(|name| !unreachable.contains(name)).map(|name| (name, 0)));
         self.unreachable.extend(skipped.into_iter().chain(unreachable));
         came

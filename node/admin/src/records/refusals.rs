@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use posthouse_core::records::refusals::{Refusal, RefusalFilter};
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_storage::journal::{DAY_MS, Kind};
@@ -47,7 +48,7 @@ pub(crate) async fn list(
         after: String::new(),
         ..request.clone()
     };
-    let came = reading.ask_older(&[], &[], |mut client| async move { client.list_refusals(asked.clone()).await }).await;
+    let came = reading.ask_older(&[], &[], rpc::ListRefusals, asked).await;
     // Older nodes do not know these filters.
     let text = request.text.trim().to_lowercase();
     let (sender, recipient) = addresses(&request.sender, &request.recipient)?;

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use posthouse_core::records::sessions::{ListedSession, SessionFilter};
 use posthouse_policy::connector::RemoteIpRange;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
-use tonic::{Request, Status};
+use tonic::Status;
 
 use crate::context::Context;
 use crate::messages::queue::limit;
@@ -48,11 +49,7 @@ pub(crate) async fn list(context: &Arc<Context>, request: v1::SessionRequest) ->
     }
     if !request.this_node_only {
         let asked = v1::SessionRequest { this_node_only: true, ..request.clone() };
-        let (came, unreachable) = ask(context, &request.node, |mut client| {
-            let asked = asked.clone();
-            async move { client.session_list(Request::new(asked)).await }
-        })
-        .await;
+        let (came, unreachable) = ask(context, &request.node, rpc::SessionList, &asked).await;
         for other in came {
             reply.matched += other.matched;
             reply.sessions.extend(other.sessions);
@@ -127,11 +124,7 @@ pub(crate) async fn kill(
         let mut asked = v1::SessionRequest { this_node_only: true, ..request.clone() };
         let reason = format!("{} {}", actor.who, options.reason).trim().to_owned();
         asked.options = Some(v1::WriteOptions { reason, ..options });
-        let (came, unreachable) = ask(context, &request.node, |mut client| {
-            let asked = asked.clone();
-            async move { client.session_kill(Request::new(asked)).await }
-        })
-        .await;
+        let (came, unreachable) = ask(context, &request.node, rpc::SessionKill, &asked).await;
         came.into_iter().for_each(|other| reply.ids.extend(other.ids));
         reply.unreachable = unreachable;
     }

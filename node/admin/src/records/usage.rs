@@ -6,6 +6,7 @@ use std::sync::Arc;
 use posthouse_core::records::usage::{Usage, UsageKey, read_leniencies};
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::problem::code;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::rfc3339;
 use posthouse_storage::journal::Kind;
@@ -48,9 +49,7 @@ async fn read_keys(mut reading: Reading<'_>, keys: &[UsageKey], without: &[Strin
         }
     }
     let asked = &request;
-    for other in
-        reading.ask_older(&[], without, |mut client| async move { client.read_usage(asked.clone()).await }).await
-    {
+    for other in reading.ask_older(&[], without, rpc::ReadUsage, asked).await {
         for row in other.rows {
             if let Some(known) = usages.get_mut(row.index as usize) {
                 Usage::new(row.first_ms, row.last_ms, row.count).add_to(known);
@@ -109,9 +108,7 @@ pub(crate) async fn leniencies(
         }
     }
     let asked = &v1::ListLenienciesRequest { this_node_only: true, ..request.clone() };
-    for other in
-        reading.ask_older(&[], &[], |mut client| async move { client.list_leniencies(asked.clone()).await }).await
-    {
+    for other in reading.ask_older(&[], &[], rpc::ListLeniencies, asked).await {
         for used in other.uses {
             add((used.connector, used.leniency, used.device), Usage::new(used.first_ms, used.last_ms, used.count));
         }

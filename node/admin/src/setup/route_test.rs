@@ -11,7 +11,8 @@ use posthouse_outbound::ConnectStage;
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::route::{MessageFacts, OAuthGrant, SendConnector, SmartHost};
 use posthouse_policy::state::{ClusterState, Member};
-use posthouse_proto::v1::{self, admin_client::AdminClient};
+use posthouse_proto::rpc;
+use posthouse_proto::v1;
 use posthouse_runtime::hosts::host_and_port;
 use posthouse_smtp::mail::{Domain, Mailbox, ReversePath};
 use tokio::time::Instant;
@@ -154,9 +155,8 @@ async fn on_other_node(context: &Context, member: Member, request: &v1::TestRout
     let patience = left.saturating_sub(ANSWER_TIME.min(left / 4));
     let timeout_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
     let request = v1::TestRouteRequest { this_node_only: true, timeout_ms, ..request.clone() };
-    let mut client = AdminClient::new(context.dialer.channel(&member.rpc_address, &member.name));
-    let answer = tokio::time::timeout(left, client.test_route(request)).await;
-    (member.name, answer.ok().and_then(Result::ok).map(tonic::Response::into_inner))
+    let answer = tokio::time::timeout(left, peers::client(context, &member).send(rpc::TestRoute, &request)).await;
+    (member.name, answer.ok().and_then(Result::ok))
 }
 
 fn add_other_node(reply: &mut v1::TestRouteReply, mut other: v1::TestRouteReply) {

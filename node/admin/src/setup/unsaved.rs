@@ -9,10 +9,11 @@ use posthouse_core::queue::TestDepth;
 use posthouse_outbound::ConnectStage;
 use posthouse_policy::route::{AddressSpace, OAuthGrant, SendConnector};
 use posthouse_policy::state::{Objects, SecretName};
-use posthouse_proto::v1::{self, admin_client::AdminClient};
+use posthouse_proto::rpc;
+use posthouse_proto::v1;
 use posthouse_smtp::mail::Domain;
 use serde_json::json;
-use tonic::{Response, Status};
+use tonic::Status;
 
 use super::evidence::{self, ALERT_TEST, DIRECTORY_TEST, ROUTE_TEST, SETTINGS};
 use super::route_test::{self, LOGIN_NOT_REPEATED};
@@ -33,7 +34,7 @@ pub(crate) async fn test(
     context: &Context,
     actor: &Actor,
     request: v1::TestChangeRequest,
-) -> Result<Response<v1::TestReply>, Status> {
+) -> Result<v1::TestReply, Status> {
     let actor = &Actor { trial: Some(Arc::new(Trial::new(context.view()))), repeats_secrets: true, ..actor.clone() };
     // The servers are noted once they are valid, because a mistyped server may have a password in it.
     let begin = |action, name: &str| Audit::action(context, actor, action, &json!({"name": name, "unsaved": true}));
@@ -64,14 +65,12 @@ async fn add_other_nodes(context: &Context, request: v1::TestChangeRequest, repl
     if !members.is_empty() && reply.results.iter().any(|one| one.failed_at == ConnectStage::Login.as_str()) {
         return reply.warnings.push(LOGIN_NOT_REPEATED.to_owned());
     }
-    let answers = join_all(members.iter().map(|member| {
-        let mut client = AdminClient::new(context.dialer.channel(&member.rpc_address, &member.name));
-        tokio::time::timeout(NODE_TIMEOUT, async move { client.test_change(request.clone()).await })
-    }))
-    .await;
+    let test =
+        |member| tokio::time::timeout(NODE_TIMEOUT, peers::client(context, member).send(rpc::TestChange, request));
+    let answers = join_all(members.iter().map(test)).await;
     for (member, answer) in members.into_iter().zip(answers) {
         match answer.map(|answer| answer.map_err(|status| carried(&status))) {
-            Ok(Ok(other)) => reply.results.extend(other.into_inner().results),
+            Ok(Ok(other)) => reply.results.extend(other.results),
             Ok(Err(Some(v1::Problem { message, cause, .. }))) => {
                 let detail = format!("{message}: {cause}");
                 reply.results.push(v1::TestResult { node: member.name, detail, ..Default::default() });

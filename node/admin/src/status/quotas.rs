@@ -7,8 +7,9 @@ use posthouse_policy::connector::OverQuota;
 use posthouse_policy::credential::Credential;
 use posthouse_policy::limits::{Quota, QuotaAccount};
 use posthouse_policy::state::ClusterState;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use crate::Context;
 use crate::peers::ask;
@@ -69,11 +70,7 @@ pub(crate) async fn reset(
     }
     tracing::info!(caller = %actor.who, client, recipients, "quota reset");
     let asked = v1::ResetQuotaRequest { this_node_only: true, ..request };
-    let (_, unreachable) = ask(context, "", |mut client| {
-        let asked = asked.clone();
-        async move { client.reset_quota(Request::new(asked)).await }
-    })
-    .await;
+    let (_, unreachable) = ask(context, "", rpc::ResetQuota, &asked).await;
     Ok(v1::ResetQuotaReply { recipients, unreachable })
 }
 

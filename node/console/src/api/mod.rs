@@ -4,24 +4,19 @@
 mod mapping;
 mod openapi;
 
-use bytes::{Buf, BufMut, Bytes};
 use http::request::Parts;
-use http::uri::PathAndQuery;
 use http::{Method, StatusCode, header};
 use hyper::body::Incoming;
 use posthouse_proto::TOKEN_PREFIX;
 use posthouse_proto::json::JsonCall;
-use posthouse_proto::v1::{self, admin_client::AdminClient};
-use tonic::Status;
-use tonic::client::Grpc;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use posthouse_proto::{rpc, v1};
 
 use crate::caller::Caller;
 use crate::failure::Failure;
 use crate::limits::{in_turn, read};
 use crate::response::{Response, response, set};
 use crate::shared::Console;
-use crate::visit::{ANSWER_BYTES_MAX, request};
+use crate::visit::admin;
 
 /// As for a call by gRPC.
 const BODY_BYTES_MAX: usize = 4 << 20;
@@ -49,8 +44,8 @@ pub(crate) async fn answer(
         return Err(Failure::new(StatusCode::UNAUTHORIZED, "the request has no token", cause));
     };
     // The cheapest call that every role may make: no body of a stranger is read.
-    let mut admin = AdminClient::new(console.transport.clone());
-    admin.list_queue_rules(request(v1::ListRequest::default(), token, caller)).await?;
+    let admin = admin(console, token, caller);
+    admin.send(rpc::ListQueueRules, &v1::ListRequest::default()).await?;
     let name = head.uri.path().strip_prefix("/api/v1/").unwrap_or_default();
     let Some(call) = JsonCall::find(name) else {
         let names: Vec<&str> = JsonCall::ALL.iter().map(|call| call.name).collect();
@@ -73,14 +68,7 @@ pub(crate) async fn answer(
     let message = mapping::normalized(call.request_schema, if json.is_empty() { b"{}" } else { json })
         .and_then(|json| (call.request)(&json))
         .map_err(|error| Failure::invalid(format!("the body is not a request of {name}"), error.to_string()))?;
-    let mut grpc = Grpc::new(console.transport.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
-    let work = async {
-        let _ = grpc.ready().await;
-        Ok(grpc
-            .unary(request(message, token, caller), PathAndQuery::from_static(call.path), Encoded)
-            .await?
-            .into_inner())
-    };
+    let work = async { Ok(admin.send_encoded(call.call, message).await?) };
     let reply = (call.reply)(&in_turn(console, work).await?).map_err(|error| {
         Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "the answer cannot be written", error.to_string())
     })?;
@@ -96,41 +84,4 @@ pub(crate) fn failure(failure: &Failure) -> Response {
         set(&mut answer, header::ALLOW, "POST");
     }
     answer
-}
-
-/// Passes messages that are encoded already, so that all calls share one client.
-struct Encoded;
-
-impl Codec for Encoded {
-    type Encode = Vec<u8>;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for Encoded {
-    type Item = Vec<u8>;
-    type Error = Status;
-
-    fn encode(&mut self, item: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put_slice(&item);
-        Ok(())
-    }
-}
-
-impl Decoder for Encoded {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
 }

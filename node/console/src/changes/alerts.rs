@@ -2,6 +2,7 @@
 
 use maud::html;
 use posthouse_policy::route::Alert;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use super::call::Call;
@@ -10,11 +11,11 @@ use crate::failure::Failure;
 use crate::pages::alerts::{PASSED, fields};
 use crate::ui::command::Command;
 use crate::ui::forms::{Edited, edited, hidden, json, sent_authorities};
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 async fn present(visit: &Visit) -> Result<v1::Alert, Failure> {
     let name = visit.params.needed("name")?;
-    let all = call!(visit, list_alerts, v1::ListRequest::default()).await?.alerts;
+    let all = visit.ask(rpc::ListAlerts, &v1::ListRequest::default()).await?.alerts;
     all.into_iter().find(|alert| alert.name == name).ok_or_else(|| Failure::not_found("alert", &name))
 }
 
@@ -46,10 +47,10 @@ async fn put(visit: &Visit, present: Option<&v1::Alert>) -> Result<Plan, Failure
     let (title, done) = (format!("Save alert {name}"), format!("Alert {name} is saved"));
     let request =
         v1::PutAlertRequest { alert: Some(v1::Alert { name, tls_ca, ..message }), create, url, options: None };
-    let plan = Plan::new(title, done, command, Call::PutAlert(Box::new(request.clone())), "/alerts");
+    let plan = Plan::new(title, done, command, Call::write(rpc::PutAlert, request.clone()), "/alerts");
     plan.tested(visit, v1::TestChangeRequest { alert: Some(request), ..Default::default() }, PASSED).await
 }
 
 pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {
-    removal(visit, "alert", "/alerts", "This receiver gets no further warnings.", Call::DeleteAlert)
+    removal(visit, "alert", "/alerts", "This receiver gets no further warnings.", rpc::DeleteAlert)
 }

@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use posthouse_client::parse;
 use posthouse_client::words::Tone;
 use posthouse_policy::address::AddressPattern;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use super::call::Call;
@@ -70,7 +71,7 @@ fn plan(visit: &Visit, [verb, label, done]: [&str; 3], request: v1::PutAddressRu
     let (kind, pattern) = (kind(visit), visit.params.text("pattern"));
     let command =
         Command::new(&format!("{kind} {verb}")).argument(pattern).option("connector", visit.params.text("connector"));
-    let call = Call::AddressRules(v1::PutAddressRulesRequest { kind: kind.to_owned(), ..request });
+    let call = Call::write(rpc::PutAddressRules, v1::PutAddressRulesRequest { kind: kind.to_owned(), ..request });
     let (title, done) = (format!("{label} {kind} {pattern}"), format!("{} {pattern} is {done}", capital(kind)));
     Plan::new(title, done, command, call, url("/aliases", &[("kind", kind)]))
 }

@@ -1,8 +1,11 @@
 //! The calls that change something. The review and the change itself make the same call, with and without `dry_run`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use posthouse_proto::queue::add_holds;
+use posthouse_proto::rpc::{self, HasWriteOptions, Payload, Rpc};
 use posthouse_proto::v1::configuration_change::Change;
 use posthouse_proto::v1::{self, WriteOptions};
 use tokio::time::Instant;
@@ -14,46 +17,23 @@ use crate::visit::Visit;
 const COUNTS_FOR: Duration = Duration::from_secs(1);
 const CHANGES_FOR: Duration = Duration::from_secs(20);
 
+/// Sends a request with these options.
+type Sender = dyn Fn(&Visit, WriteOptions) -> BoxFuture<'static, Result<Outcome, Failure>> + Send + Sync;
+
 #[derive(Clone)]
 pub(super) enum Call {
-    AddRanges(v1::AddAllowlistEntriesRequest),
-    RemoveRanges(v1::RemoveAllowlistEntriesRequest),
-    PutConnector(Box<v1::PutConnectorRequest>),
-    DeleteConnector(String),
+    /// One request with `WriteOptions`: [`Call::write`], [`Call::by_name`] or [`Call::single`].
+    Single(Arc<Sender>),
     /// Changes that are one revision.
     Atomic(Vec<Change>),
-    /// With the certificate that the console needs before.
-    ImportCertificate(Box<(v1::ImportCertificateRequest, Option<v1::IssueCertificateRequest>)>),
-    DeleteCertificate(String),
-    PutLogin(Box<v1::PutCredentialRequest>),
-    DeleteLogin(String),
-    PutRoute(Box<v1::PutRouteRequest>),
-    DeleteRoute(String),
-    PutDomain(v1::PutDomainRequest),
-    DeleteDomain(String),
-    PutDirectory(Box<v1::PutDirectoryRequest>),
-    DeleteDirectory(String),
     /// Changes of which each needs those before it.
     InOrder(Vec<Change>),
-    PutAlert(Box<v1::PutAlertRequest>),
-    DeleteAlert(String),
-    DeleteUser(String),
-    AddDkimKey(v1::AddDkimKeyRequest),
-    FinishDkimRotation(v1::FinishDkimRotationRequest),
-    DeleteDkimKey(v1::DeleteDkimKeyRequest),
-    AddressRules(v1::PutAddressRulesRequest),
-    NodeState(v1::SetNodeStateRequest),
-    FrontState(v1::SetFrontStateRequest),
-    JoinToken(v1::CreateJoinTokenRequest),
-    Undo(u64),
-    Settings(v1::SetSettingsRequest),
+    /// With the certificate that the console needs before.
+    ImportCertificate(Box<(v1::ImportCertificateRequest, Option<v1::IssueCertificateRequest>)>),
     Invite(v1::CreateConsoleLinkRequest),
-    PutUser(v1::PutAdministratorRequest),
-    CancelRule(String),
     ResetQuota(v1::ResetQuotaRequest),
     Queue(Verb, Box<v1::QueueRequest>),
     Resend(Box<v1::MessageResendRequest>),
-    Quarantine(v1::QuarantineRequest),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,28 +54,41 @@ pub(super) enum Outcome {
 }
 
 impl Call {
+    /// A call with a reply of its own, of which `outcome` takes what the pages show.
+    pub(super) fn single<Q, R>(rpc: Rpc<Q, R>, request: Q, outcome: fn(R) -> Outcome) -> Self
+    where
+        Q: Payload + HasWriteOptions + Clone,
+        R: Payload,
+    {
+        Self::Single(Arc::new(move |visit, options| {
+            let is_review = options.dry_run;
+            let mut request = request.clone();
+            request.set_options(options);
+            let reply = visit.call(rpc, &request, is_review);
+            Box::pin(async move { reply.await.map(outcome) })
+        }))
+    }
+
+    /// A change of the configuration.
+    pub(super) fn write<Q: Payload + HasWriteOptions + Clone>(rpc: Rpc<Q, v1::WriteReply>, request: Q) -> Self {
+        Self::single(rpc, request, |write| Outcome::Written(write, String::new()))
+    }
+
+    /// A change that needs only the name of its object.
+    pub(super) fn by_name(rpc: Rpc<v1::NameRequest, v1::WriteReply>, name: String) -> Self {
+        Self::write(rpc, v1::NameRequest { name, options: None })
+    }
+
     pub(super) async fn make(self, visit: &Visit, options: WriteOptions) -> Result<Outcome, Failure> {
-        let (mut admin, is_review) = (visit.admin(), options.dry_run);
-        let options = Some(options);
-        macro_rules! send {
-            ($method:ident, $request:expr) => {{
-                let mut request = $request;
-                request.options = options;
-                admin.$method(visit.request(request, is_review)).await?.into_inner()
-            }};
-        }
-        let named = |name| v1::NameRequest { name, options: None };
+        let is_review = options.dry_run;
         let write = match self {
-            Self::AddRanges(request) => send!(add_allowlist_entries, request),
-            Self::RemoveRanges(request) => send!(remove_allowlist_entries, request),
-            Self::PutConnector(request) => send!(put_connector, *request),
-            Self::DeleteConnector(name) => send!(delete_connector, named(name)),
+            Self::Single(send) => return send(visit, options).await,
             Self::Atomic(changes) => {
                 let changes =
                     changes.into_iter().map(|change| v1::ConfigurationChange { change: Some(change) }).collect();
                 let request =
                     v1::ChangeConfigurationRequest { changes, dry_run: is_review, atomic: true, ..Default::default() };
-                let reply = admin.change_configuration(visit.request(request, is_review)).await?.into_inner();
+                let reply = visit.call(rpc::ChangeConfiguration, &request, is_review).await?;
                 // The review of an import shows the differences by object, and not each range as an object.
                 v1::WriteReply {
                     differences: Vec::new(),
@@ -103,83 +96,33 @@ impl Call {
                     ..reply.write.unwrap_or_default()
                 }
             }
+            Self::InOrder(changes) => in_order(visit, changes, Some(options)).await?,
             Self::ImportCertificate(requests) => {
-                let (import, issue) = *requests;
-                if let Some(issue) = issue.filter(|_| !is_review) {
-                    let options = options.clone().map(|options| WriteOptions { if_revision: None, ..options });
-                    admin
-                        .issue_certificate(visit.request(v1::IssueCertificateRequest { options, ..issue }, false))
-                        .await?;
+                let (mut import, issue) = *requests;
+                if !is_review && let Some(mut issue) = issue {
+                    issue.set_options(WriteOptions { if_revision: None, ..options.clone() });
+                    visit.send(rpc::IssueCertificate, &issue).await?;
                 }
-                send!(import_certificate, import)
+                import.set_options(options);
+                visit.call(rpc::ImportCertificate, &import, is_review).await?
             }
-            Self::DeleteCertificate(name) => send!(delete_certificate, named(name)),
-            Self::DeleteLogin(name) => send!(delete_credential, named(name)),
-            Self::DeleteRoute(name) => send!(delete_route, named(name)),
-            Self::PutRoute(request) => send!(put_route, *request),
-            Self::PutDomain(request) => send!(put_domain, request),
-            Self::DeleteDomain(name) => send!(delete_domain, named(name)),
-            Self::AddressRules(request) => send!(put_address_rules, request),
-            Self::FinishDkimRotation(request) => send!(finish_dkim_rotation, request),
-            Self::DeleteDkimKey(request) => send!(delete_dkim_key, request),
-            Self::AddDkimKey(request) => {
-                let reply = send!(add_dkim_key, request);
-                return Ok(Outcome::Written(
-                    reply.write.unwrap_or_default(),
-                    reply.key.unwrap_or_default().record_name,
-                ));
-            }
-            Self::DeleteUser(name) => send!(delete_administrator, named(name)),
-            Self::PutAlert(request) => send!(put_alert, *request),
-            Self::DeleteAlert(name) => send!(delete_alert, named(name)),
-            Self::PutDirectory(request) => send!(put_directory, *request),
-            Self::DeleteDirectory(name) => send!(delete_directory, named(name)),
-            Self::InOrder(changes) => in_order(visit, changes, options).await?,
-            Self::NodeState(request) => send!(set_node_state, request),
-            Self::FrontState(request) => send!(set_front_state, request),
-            Self::JoinToken(request) => {
-                let v1::CreateJoinTokenReply { revision, token, .. } = send!(create_join_token, request);
-                return Ok(Outcome::Written(v1::WriteReply { revision, changed: true, ..Default::default() }, token));
-            }
-            Self::Undo(revision) => send!(undo, v1::UndoRequest { revision, options: None }),
-            Self::Settings(request) => send!(set_settings, request),
-            Self::PutUser(request) => {
-                let reply = send!(put_administrator, request);
-                return Ok(Outcome::Written(reply.written.unwrap_or_default(), reply.token));
-            }
-            Self::CancelRule(id) => send!(cancel_queue_rule, named(id)),
-            Self::PutLogin(request) => {
-                let reply = send!(put_credential, *request);
-                return Ok(Outcome::Written(reply.write.unwrap_or_default(), reply.generated_password));
-            }
-            Self::Invite(request) => {
-                let reply = send!(create_console_link, request);
+            Self::Invite(mut request) => {
+                request.set_options(options);
+                let reply = visit.call(rpc::CreateConsoleLink, &request, is_review).await?;
                 return Ok(Outcome::Written(reply.written.unwrap_or_default(), at_origin(&visit.origin, reply.url)));
             }
             // The call has no dry run.
             Self::ResetQuota(v1::ResetQuotaRequest { client_ip, credential, .. }) if is_review => {
-                let all = admin.list_quotas(visit.request(v1::ListRequest::default(), true)).await?.into_inner().quotas;
+                let all = visit.ask(rpc::ListQuotas, &v1::ListRequest::default()).await?.quotas;
                 let own = all
                     .iter()
                     .filter(|used| used.client_ip == client_ip && used.credential.eq_ignore_ascii_case(&credential));
                 let recipients = own.map(|used| used.day).fold(0, u32::saturating_add);
                 return Ok(Outcome::Reset(v1::ResetQuotaReply { recipients, ..Default::default() }));
             }
-            Self::ResetQuota(request) => {
-                return Ok(Outcome::Reset(admin.reset_quota(visit.request(request, false)).await?.into_inner()));
-            }
-            Self::Quarantine(request) => {
-                let v1::QuarantineReply { messages, unreachable, errors, .. } = send!(queue_quarantine, request);
-                let changed = messages.len() as u64;
-                return Ok(Outcome::Messages(v1::QueueChangeReply {
-                    changed,
-                    unreachable,
-                    errors,
-                    ..Default::default()
-                }));
-            }
+            Self::ResetQuota(request) => return visit.send(rpc::ResetQuota, &request).await.map(Outcome::Reset),
             Self::Queue(..) | Self::Resend(_) => {
-                return self.in_pages(visit, options, is_review).await.map(Outcome::Messages);
+                return self.in_pages(visit, Some(options), is_review).await.map(Outcome::Messages);
             }
         };
         Ok(Outcome::Written(write, String::new()))
@@ -192,7 +135,7 @@ impl Call {
         options: Option<WriteOptions>,
         is_review: bool,
     ) -> Result<v1::QueueChangeReply, Failure> {
-        let (mut admin, mut sum) = (visit.admin(), v1::QueueChangeReply::default());
+        let mut sum = v1::QueueChangeReply::default();
         let began = Instant::now();
         let until = began + if is_review { COUNTS_FOR } else { CHANGES_FOR };
         loop {
@@ -202,26 +145,22 @@ impl Call {
                     // The age grows with the time, so that later pages take no newer messages.
                     let older_than_secs =
                         request.older_than_secs.map(|secs| secs.saturating_add(began.elapsed().as_secs()));
-                    let request =
-                        visit.request(v1::QueueRequest { after, options, older_than_secs, ..*request }, is_review);
-                    match verb {
-                        Verb::Retry => admin.queue_retry(request).await,
-                        Verb::Hold => admin.queue_hold(request).await,
-                        Verb::Release => admin.queue_release(request).await,
-                        Verb::Bounce => admin.queue_bounce(request).await,
-                        Verb::Delete => admin.queue_delete(request).await,
-                    }
+                    let request = v1::QueueRequest { after, options, older_than_secs, ..*request };
+                    let call = match verb {
+                        Verb::Retry => rpc::QueueRetry,
+                        Verb::Hold => rpc::QueueHold,
+                        Verb::Release => rpc::QueueRelease,
+                        Verb::Bounce => rpc::QueueBounce,
+                        Verb::Delete => rpc::QueueDelete,
+                    };
+                    visit.call(call, &request, is_review).await?
                 }
                 Self::Resend(request) => {
-                    admin
-                        .message_resend(
-                            visit.request(v1::MessageResendRequest { after, options, ..*request }, is_review),
-                        )
-                        .await
+                    let request = v1::MessageResendRequest { after, options, ..*request };
+                    visit.call(rpc::MessageResend, &request, is_review).await?
                 }
                 _ => return Ok(sum),
             };
-            let reply = reply?.into_inner();
             sum.changed += reply.changed;
             sum.left += reply.left;
             sum.awaiting_quorum += reply.awaiting_quorum;
@@ -269,7 +208,7 @@ async fn in_order(
     for &dry_run in runs {
         let request = v1::ChangeConfigurationRequest { changes: changes.clone(), dry_run, ..Default::default() };
         sum = v1::WriteReply::default();
-        for result in visit.admin().change_configuration(visit.request(request, false)).await?.into_inner().results {
+        for result in visit.send(rpc::ChangeConfiguration, &request).await?.results {
             if let Some(problem) = result.problem {
                 return Err(Failure::of(Box::new(problem)));
             }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use maud::{Markup, html};
 use posthouse_client::words::Tone;
 use posthouse_import::upload::{self, UploadedCertificate};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Certificate};
 
 use super::call::Call;
@@ -131,7 +132,11 @@ pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {
     };
     let (title, done) = (format!("Delete certificate {name}"), format!("Certificate {name} is deleted"));
     let command = Command::new("tls delete").argument(&name);
-    Ok(Plan { checks, undo: FOR_GOOD, ..Plan::new(title, done, command, Call::DeleteCertificate(name), BACK) })
+    Ok(Plan {
+        checks,
+        undo: FOR_GOOD,
+        ..Plan::new(title, done, command, Call::by_name(rpc::DeleteCertificate, name), BACK)
+    })
 }
 
 fn is_only_one_for(host: &str, name: &str, all: &[Certificate]) -> bool {

@@ -6,9 +6,10 @@ use posthouse_client::history::change;
 use posthouse_client::words::Tone;
 use posthouse_policy::setting::{Kind, Record, Setting};
 use posthouse_policy::state::Settings;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
-use super::call::Call;
+use super::call::{Call, Outcome};
 use super::plan::{Form, Plan, Sequel, Undo};
 use crate::failure::Failure;
 use crate::pages::history::record;
@@ -17,7 +18,7 @@ use crate::ui::command::Command;
 use crate::ui::forms::{control_name, grouped, hidden, sent, setting_field};
 use crate::ui::parts::check;
 use crate::ui::text::moment;
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 /// Whether the field `verb` is the `first` of two opposite words.
 pub(super) fn is_first(visit: &Visit, first: &str, second: &str) -> Result<bool, Failure> {
@@ -44,7 +45,10 @@ fn machine(visit: &Visit, noun: &str, call: impl FnOnce(String, String) -> Call)
 pub(super) async fn node(visit: &Visit) -> Result<Plan, Failure> {
     let drains = is_first(visit, "drain", "resume")?;
     let plan = machine(visit, "node", |node, state| {
-        Call::NodeState(v1::SetNodeStateRequest { node, state, move_queue: drains, ..Default::default() })
+        Call::write(
+            rpc::SetNodeState,
+            v1::SetNodeStateRequest { node, state, move_queue: drains, ..Default::default() },
+        )
     })?;
     if !drains {
         return Ok(plan);
@@ -56,7 +60,9 @@ pub(super) async fn node(visit: &Visit) -> Result<Plan, Failure> {
 }
 
 pub(super) async fn front(visit: &Visit) -> Result<Plan, Failure> {
-    machine(visit, "front", |front, state| Call::FrontState(v1::SetFrontStateRequest { front, state, options: None }))
+    machine(visit, "front", |front, state| {
+        Call::write(rpc::SetFrontState, v1::SetFrontStateRequest { front, state, options: None })
+    })
 }
 
 /// Makes the join token for a further machine, or for one in place of the node `replaces`.
@@ -85,7 +91,16 @@ pub(super) async fn add_machine(visit: &Visit) -> Result<Plan, Failure> {
     let title = replaced.as_ref().map_or_else(|| "Add a machine".to_owned(), |name| format!("Replace {name}"));
     let done = "Run this line on the new machine".to_owned();
     let request = v1::CreateJoinTokenRequest { role: "voter".to_owned(), ttl_secs: 3600, uses: 1, options: None };
-    let plan = Plan::new(title, done, Command::new("cluster join-token create"), Call::JoinToken(request), "/nodes");
+    let plan = Plan::new(
+        title,
+        done,
+        Command::new("cluster join-token create"),
+        Call::single(rpc::CreateJoinToken, request, |reply| {
+            let write = v1::WriteReply { revision: reply.revision, changed: true, ..Default::default() };
+            Outcome::Written(write, reply.token)
+        }),
+        "/nodes",
+    );
     let undo = Undo::Impossible("The line works once, within an hour.");
     Ok(Plan { checks, undo, sequel: Sequel::Join(replaced), ..plan })
 }
@@ -104,7 +119,16 @@ pub(super) async fn undo(visit: &Visit) -> Result<Plan, Failure> {
     );
     let command = Command::new("history undo").argument(&revision.to_string());
     let (title, done) = (format!("Undo change {revision}"), format!("Change {revision} is undone"));
-    Ok(Plan { checks, ..Plan::new(title, done, command, Call::Undo(revision), "/history") })
+    Ok(Plan {
+        checks,
+        ..Plan::new(
+            title,
+            done,
+            command,
+            Call::write(rpc::Undo, v1::UndoRequest { revision, options: None }),
+            "/history",
+        )
+    })
 }
 
 fn present<'a>(all: &'a v1::ListSettingsReply, setting: &Setting) -> &'a str {
@@ -112,7 +136,7 @@ fn present<'a>(all: &'a v1::ListSettingsReply, setting: &Setting) -> &'a str {
 }
 
 pub(super) async fn settings_form(visit: &Visit) -> Result<Form, Failure> {
-    let all = call!(visit, list_settings, v1::ListRequest::default()).await?;
+    let all = visit.ask(rpc::ListSettings, &v1::ListRequest::default()).await?;
     let fields = html! {
         (hidden(visit, "if_revision", &all.revision.to_string()))
         (grouped(Settings::settings().filter(|setting| setting.kind != Kind::Pem), |setting| setting_field(visit, setting, present(&all, setting))))
@@ -121,7 +145,7 @@ pub(super) async fn settings_form(visit: &Visit) -> Result<Form, Failure> {
 }
 
 pub(super) async fn settings(visit: &Visit) -> Result<Plan, Failure> {
-    let all = call!(visit, list_settings, v1::ListRequest::default()).await?;
+    let all = visit.ask(rpc::ListSettings, &v1::ListRequest::default()).await?;
     let (mut command, mut values) = (Command::new("settings set"), Vec::new());
     for setting in Settings::settings() {
         let before = present(&all, setting);
@@ -133,6 +157,6 @@ pub(super) async fn settings(visit: &Visit) -> Result<Plan, Failure> {
     if values.is_empty() {
         return Err(Failure::invalid("no setting was changed", ""));
     }
-    let call = Call::Settings(v1::SetSettingsRequest { values, ..Default::default() });
+    let call = Call::write(rpc::SetSettings, v1::SetSettingsRequest { values, ..Default::default() });
     Ok(Plan::new("Change the settings".to_owned(), "The settings are changed".to_owned(), command, call, "/settings"))
 }

@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use posthouse_client::words::Tone;
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange, Right};
 use posthouse_policy::setting::Setting;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,7 @@ use crate::ui::forms::{
 };
 use crate::ui::parts::{check, icon};
 use crate::ui::text::{count, cut, local, short, text};
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 /// Ranges and changes that the form shows.
 const FEW: u32 = 5;
@@ -50,10 +51,10 @@ pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
     let history = v1::ListAuditRequest { object: format!("connector/{name}"), limit: FEW, ..Default::default() };
     let (used, ranges, history, domains, certificates) = tokio::try_join!(
         Use::of(visit, name),
-        call!(visit, list_allowlist_entries, ranges),
-        call!(visit, list_audit, history),
-        call!(visit, list_domains, v1::ListRequest::default()),
-        call!(visit, list_certificates, v1::ListRequest::default()),
+        visit.ask(rpc::ListAllowlistEntries, &ranges),
+        visit.ask(rpc::ListAudit, &history),
+        visit.ask(rpc::ListDomains, &v1::ListRequest::default()),
+        visit.ask(rpc::ListCertificates, &v1::ListRequest::default()),
     )?;
     let facts =
         Facts { visit, connector, object: json(connector), choices: Choices::of(connector), used, certificates };

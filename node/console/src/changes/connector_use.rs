@@ -2,13 +2,14 @@
 
 use maud::{Markup, html};
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use std::collections::{BTreeMap, HashSet};
 
 use crate::failure::Failure;
 use crate::ui::parts::{answer, check, record_gaps};
 use crate::ui::text::{count, cut};
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 const DAYS: i64 = 30;
 /// The most that the service lists.
@@ -52,7 +53,7 @@ impl Use {
             limit: DEVICES_MAX,
             ..Default::default()
         };
-        let both = async { tokio::try_join!(call!(visit, list_devices, listed), call!(visit, report, counted)) };
+        let both = async { tokio::try_join!(visit.ask(rpc::ListDevices, &listed), visit.ask(rpc::Report, &counted)) };
         let (listed, counted) = visit.scan(both).await?;
         let clear = || counted.rows.iter().filter(|row| row.accepted_messages > row.accepted_messages_with_tls);
         let without_tls: HashSet<&String> = clear().map(|row| &row.name).collect();

@@ -6,6 +6,7 @@ use posthouse_client::parse::word;
 use posthouse_client::shortcuts::Template;
 use posthouse_client::words::Tone;
 use posthouse_policy::connector::ReceiveConnector;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use super::call::Call;
@@ -59,11 +60,10 @@ pub(super) async fn create(visit: &Visit) -> Result<Plan, Failure> {
     let meaning = template.to_possible_value().and_then(|value| value.get_help().map(ToString::to_string));
     let tone = if matches!(template, Template::AnonymousRelay | Template::App) { Tone::Warning } else { Tone::Good };
     let checks = check(tone, &format!("For {}.", meaning.unwrap_or_default()));
-    let call = Call::PutConnector(Box::new(v1::PutConnectorRequest {
-        connector: Some(connector),
-        create: true,
-        options: None,
-    }));
+    let call = Call::write(
+        rpc::PutConnector,
+        v1::PutConnectorRequest { connector: Some(connector), create: true, options: None },
+    );
     let (title, done) = (format!("Create connector {name}"), format!("Connector {name} is created"));
     Ok(Plan { checks, ..Plan::new(title, done, command, call, url("/connector", &[("name", &name)])) })
 }
@@ -82,7 +82,7 @@ pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {
         }
     };
     let connector = Some(v1::Connector { name: name.clone(), ..message });
-    let call = Call::PutConnector(Box::new(v1::PutConnectorRequest { connector, create: false, options: None }));
+    let call = Call::write(rpc::PutConnector, v1::PutConnectorRequest { connector, create: false, options: None });
     let (title, done) = (format!("Change connector {name}"), format!("Connector {name} is changed"));
     Ok(Plan { verdict, checks, ..Plan::new(title, done, command, call, url("/connector", &[("name", name)])) })
 }
@@ -96,5 +96,8 @@ pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {
     );
     let (title, done) = (format!("Delete connector {name}"), format!("Connector {name} is deleted"));
     let command = Command::new("connector delete").argument(name);
-    Ok(Plan { checks, ..Plan::new(title, done, command, Call::DeleteConnector(name.clone()), "/connectors") })
+    Ok(Plan {
+        checks,
+        ..Plan::new(title, done, command, Call::by_name(rpc::DeleteConnector, name.clone()), "/connectors")
+    })
 }

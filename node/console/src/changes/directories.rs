@@ -4,6 +4,7 @@ use maud::html;
 use posthouse_client::parse;
 use posthouse_client::words::Tone;
 use posthouse_policy::credential::Directory;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_proto::v1::configuration_change::Change;
 
@@ -14,11 +15,11 @@ use crate::pages::receiving::directories::{PASSED, fields};
 use crate::ui::command::Command;
 use crate::ui::forms::{Edited, edited_with, hidden, json, sent_authorities};
 use crate::ui::parts::check;
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 async fn present(visit: &Visit) -> Result<v1::Directory, Failure> {
     let name = visit.params.needed("name")?;
-    let all = call!(visit, list_directories, v1::ListRequest::default()).await?.directories;
+    let all = visit.ask(rpc::ListDirectories, &v1::ListRequest::default()).await?.directories;
     all.into_iter().find(|directory| directory.name == name).ok_or_else(|| Failure::not_found("directory", &name))
 }
 
@@ -54,7 +55,7 @@ async fn put(visit: &Visit, present: Option<&v1::Directory>) -> Result<Plan, Fai
     let directory = Some(v1::Directory { name: name.clone(), tls_ca, ..message });
     let request = v1::PutDirectoryRequest { directory, create, password, options: None };
     let (title, done) = (format!("Save directory {name}"), format!("Directory {name} is saved"));
-    let plan = Plan::new(title, done, command, Call::PutDirectory(Box::new(request.clone())), "/directories");
+    let plan = Plan::new(title, done, command, Call::write(rpc::PutDirectory, request.clone()), "/directories");
     let plan = match visit.params.text("group") {
         _ if !create => plan,
         "" => Plan { checks: check(Tone::Warning, "No account can log in until you add a group."), ..plan },
@@ -87,5 +88,5 @@ fn with_group(plan: Plan, directory: v1::PutDirectoryRequest, name: &str, group:
 }
 
 pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {
-    removal(visit, "directory", "/directories", "Its known accounts are forgotten.", Call::DeleteDirectory)
+    removal(visit, "directory", "/directories", "Its known accounts are forgotten.", rpc::DeleteDirectory)
 }

@@ -2,9 +2,10 @@
 
 use maud::html;
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
-use super::call::Call;
+use super::call::{Call, Outcome};
 use super::plan::{Form, Plan, Sequel, Undo};
 use crate::failure::Failure;
 use crate::ui::command::Command;
@@ -36,7 +37,11 @@ pub(super) async fn add(visit: &Visit) -> Result<Plan, Failure> {
     };
     let command = Command::new(words).argument(&domain).option("selector", &selector).option("algorithm", &algorithm);
     let (title, done) = (format!("Make a key for {domain}"), format!("{domain} has a new key"));
-    let call = Call::AddDkimKey(v1::AddDkimKeyRequest { domain, selector, algorithm, rotate, ..Default::default() });
+    let call = Call::single(
+        rpc::AddDkimKey,
+        v1::AddDkimKeyRequest { domain, selector, algorithm, rotate, ..Default::default() },
+        |reply| Outcome::Written(reply.write.unwrap_or_default(), reply.key.unwrap_or_default().record_name),
+    );
     let (checks, undo) = (check(Tone::Warning, effect), Undo::Impossible("To take it back, delete the key."));
     Ok(Plan { checks, undo, sequel: Sequel::DnsRecord, ..Plan::new(title, done, command, call, "/dkim") })
 }
@@ -58,7 +63,8 @@ pub(super) async fn finish(visit: &Visit) -> Result<Plan, Failure> {
         .switch("finish", true)
         .switch("force", force);
     let (title, done) = (format!("Sign {domain} with its new key"), format!("{domain} is signed with its new key"));
-    let call = Call::FinishDkimRotation(v1::FinishDkimRotationRequest { domain, algorithm, force, options: None });
+    let call =
+        Call::write(rpc::FinishDkimRotation, v1::FinishDkimRotationRequest { domain, algorithm, force, options: None });
     Ok(Plan {
         undo: Undo::Impossible("This cannot be undone."),
         connects: true,
@@ -72,7 +78,7 @@ pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {
     let (title, done) = (format!("Delete key {selector} of {domain}"), format!("Key {selector} is deleted"));
     let checks =
         check(Tone::Warning, "Leave its DNS record for a week, so that messages on their way can be verified.");
-    let call = Call::DeleteDkimKey(v1::DeleteDkimKeyRequest { domain, selector, options: None });
+    let call = Call::write(rpc::DeleteDkimKey, v1::DeleteDkimKeyRequest { domain, selector, options: None });
     Ok(Plan {
         checks,
         undo: Undo::Impossible("The key cannot be restored."),

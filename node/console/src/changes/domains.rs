@@ -1,5 +1,6 @@
 //! Changes of accepted domains.
 
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use super::call::Call;
@@ -19,10 +20,10 @@ pub(super) async fn add(visit: &Visit) -> Result<Plan, Failure> {
     let command = Command::new("domain add").argument(&name).option("type", &kind.replace('_', "-"));
     let (title, done) = (format!("Accept {name}"), format!("{name} is an accepted domain"));
     let domain = Some(v1::Domain { name, r#type: Some(kind.to_owned()), revision: 0 });
-    let call = Call::PutDomain(v1::PutDomainRequest { domain, create: true, options: None });
+    let call = Call::write(rpc::PutDomain, v1::PutDomainRequest { domain, create: true, options: None });
     Ok(Plan::new(title, done, command, call, "/domains"))
 }
 
 pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {
-    removal(visit, "domain", "/domains", "Only devices that may relay can send to it then.", Call::DeleteDomain)
+    removal(visit, "domain", "/domains", "Only devices that may relay can send to it then.", rpc::DeleteDomain)
 }

@@ -6,10 +6,11 @@ use posthouse_client::words::{Tone, or_dash};
 use posthouse_policy::connector::SenderPattern;
 use posthouse_policy::credential::Credential;
 use posthouse_policy::setting::{Kind, Setting};
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use serde_json::Value;
 
-use super::call::Call;
+use super::call::{Call, Outcome};
 use super::plan::{Form, Plan, Sequel, Undo};
 use crate::failure::Failure;
 use crate::params::url;
@@ -64,7 +65,9 @@ fn changed(edited: &Edited<v1::Credential>, is_new: bool) -> Markup {
 
 fn put(user: &str, credential: v1::Credential, request: v1::PutCredentialRequest) -> Call {
     let credential = Some(v1::Credential { user: user.to_owned(), ..credential });
-    Call::PutLogin(Box::new(v1::PutCredentialRequest { credential, ..request }))
+    Call::single(rpc::PutCredential, v1::PutCredentialRequest { credential, ..request }, |reply| {
+        Outcome::Written(reply.write.unwrap_or_default(), reply.generated_password)
+    })
 }
 
 pub(super) async fn new_form(visit: &Visit) -> Result<Form, Failure> {
@@ -145,5 +148,5 @@ pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {
     );
     let (command, undo) =
         (Command::new("credential delete").argument(&user), Undo::Impossible("Its password cannot be restored."));
-    Ok(Plan { checks, undo, ..Plan::new(title, done, command, Call::DeleteLogin(user), "/logins") })
+    Ok(Plan { checks, undo, ..Plan::new(title, done, command, Call::by_name(rpc::DeleteCredential, user), "/logins") })
 }

@@ -2,9 +2,10 @@
 
 use jiff::Timestamp;
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
-use super::call::{Call, Verb};
+use super::call::{Call, Outcome, Verb};
 use super::plan::{Plan, Undo};
 use crate::failure::Failure;
 use crate::pages::queue::Selection;
@@ -97,7 +98,11 @@ pub(super) async fn cancel_rule(visit: &Visit) -> Result<Plan, Failure> {
     let (title, done) = (format!("Cancel queue rule {id}"), format!("Queue rule {id} is cancelled"));
     let checks = check(Tone::Warning, "Messages that the rule holds are delivered then.");
     let command = Command::new("queue rules cancel").argument(&id);
-    Ok(Plan { checks, undo: SENT, ..Plan::new(title, done, command, Call::CancelRule(id), "/queue") })
+    Ok(Plan {
+        checks,
+        undo: SENT,
+        ..Plan::new(title, done, command, Call::by_name(rpc::CancelQueueRule, id), "/queue")
+    })
 }
 
 pub(super) async fn quarantine(visit: &Visit) -> Result<Plan, Failure> {
@@ -109,7 +114,14 @@ pub(super) async fn quarantine(visit: &Visit) -> Result<Plan, Failure> {
     };
     let (title, command) =
         (format!("{label} message {id}"), Command::new(&format!("queue quarantine {verb}")).argument(&id));
-    let call = Call::Quarantine(v1::QuarantineRequest { verb: verb.to_owned(), ids: vec![id], ..Default::default() });
+    let call = Call::single(
+        rpc::QueueQuarantine,
+        v1::QuarantineRequest { verb: verb.to_owned(), ids: vec![id], ..Default::default() },
+        |v1::QuarantineReply { messages, unreachable, errors, .. }| {
+            let changed = messages.len() as u64;
+            Outcome::Messages(v1::QueueChangeReply { changed, unreachable, errors, ..Default::default() })
+        },
+    );
     Ok(Plan { undo, ..Plan::new(title, done.to_owned(), command, call, "/queue") })
 }
 

@@ -3,9 +3,10 @@
 use maud::html;
 use posthouse_client::parse;
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
-use super::call::Call;
+use super::call::{Call, Outcome};
 use super::cluster::is_first;
 use super::plan::{Form, Plan, Sequel, Undo, removal};
 use crate::failure::Failure;
@@ -13,7 +14,7 @@ use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, hidden, radio};
 use crate::ui::parts::check;
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 const ROLES: [(&str, &str); 5] = [
     ("", "Choose, or keep the role of a person who has one"),
@@ -28,7 +29,7 @@ const ENDS: [(&str, &str); 3] = [("365d", "In a year"), ("90d", "In 90 days"), (
 /// The person or token in the field `name`.
 async fn person(visit: &Visit) -> Result<v1::Administrator, Failure> {
     let name = visit.params.needed("name")?;
-    let all = call!(visit, list_administrators, v1::ListRequest::default()).await?.administrators;
+    let all = visit.ask(rpc::ListAdministrators, &v1::ListRequest::default()).await?.administrators;
     all.into_iter()
         .find(|person| person.name.eq_ignore_ascii_case(&name))
         .ok_or_else(|| Failure::not_found("user", &name))
@@ -82,7 +83,7 @@ pub(super) async fn user(visit: &Visit) -> Result<Plan, Failure> {
         @if disables && name == visit.visitor.user { (check(Tone::Bad, "This is you. Only another admin can enable you again.")) }
     };
     let back = list_of(&person(visit).await?);
-    let call = Call::PutUser(v1::PutAdministratorRequest { name, disabled: Some(disables), ..Default::default() });
+    let call = put(v1::PutAdministratorRequest { name, disabled: Some(disables), ..Default::default() });
     Ok(Plan { checks, undo, ..Plan::new(title, done, command, call, back) })
 }
 
@@ -106,7 +107,7 @@ pub(super) async fn role(visit: &Visit) -> Result<Plan, Failure> {
         @if person.has_oidc { (check(Tone::Warning, "The OpenID provider sets the role again at the next sign-in.")) }
         @if name == visit.visitor.user { (check(Tone::Bad, "This is you. Only another admin can give the role back.")) }
     };
-    let call = Call::PutUser(v1::PutAdministratorRequest { name, role, ..Default::default() });
+    let call = put(v1::PutAdministratorRequest { name, role, ..Default::default() });
     Ok(Plan { checks, undo, ..Plan::new(title, done, command, call, list_of(&person)) })
 }
 
@@ -121,7 +122,7 @@ pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {
     };
     Ok(Plan {
         undo: Undo::Impossible("This cannot be undone."),
-        ..removal(visit, "user", list_of(&person), effect, Call::DeleteUser)?
+        ..removal(visit, "user", list_of(&person), effect, rpc::DeleteAdministrator)?
     })
 }
 
@@ -158,5 +159,11 @@ pub(super) async fn token(visit: &Visit) -> Result<Plan, Failure> {
         new_token: true,
         ..Default::default()
     };
-    Ok(Plan { undo, sequel: Sequel::Token, ..Plan::new(title, done, command, Call::PutUser(request), "/tokens") })
+    Ok(Plan { undo, sequel: Sequel::Token, ..Plan::new(title, done, command, put(request), "/tokens") })
+}
+
+fn put(request: v1::PutAdministratorRequest) -> Call {
+    Call::single(rpc::PutAdministrator, request, |reply| {
+        Outcome::Written(reply.written.unwrap_or_default(), reply.token)
+    })
 }

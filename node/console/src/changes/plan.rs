@@ -5,6 +5,7 @@ use maud::Markup;
 use posthouse_client::words::Tone;
 use posthouse_policy::advice::WarningKind;
 use posthouse_policy::state::Task;
+use posthouse_proto::rpc::{self, Rpc};
 use posthouse_proto::v1;
 use posthouse_proto::v1::WriteOptions;
 
@@ -113,7 +114,7 @@ impl Plan {
         if !visit.is_post || visit.params.text("step") != "review" {
             return Ok(Self { connects: true, ..self });
         }
-        let reply = visit.admin().test_change(visit.request(request, false)).await?.into_inner();
+        let reply = visit.send(rpc::TestChange, &request).await?;
         Ok(self.with_test(reply, passed))
     }
 
@@ -169,10 +170,13 @@ pub(super) fn removal(
     noun: &str,
     back: &str,
     effect: &str,
-    call: fn(String) -> Call,
+    delete: Rpc<v1::NameRequest, v1::WriteReply>,
 ) -> Result<Plan, Failure> {
     let name = visit.params.needed("name")?;
     let (title, done) = (format!("Remove {noun} {name}"), format!("{} {name} is removed", capital(noun)));
     let command = Command::new(&format!("{noun} remove")).argument(&name);
-    Ok(Plan { checks: check(Tone::Warning, effect), ..Plan::new(title, done, command, call(name), back) })
+    Ok(Plan {
+        checks: check(Tone::Warning, effect),
+        ..Plan::new(title, done, command, Call::by_name(delete, name), back)
+    })
 }

@@ -9,6 +9,7 @@ use posthouse_client::words::{Tone, is_any};
 use posthouse_client::{parse, range_list};
 use posthouse_policy::advice::WarningKind;
 use posthouse_policy::state::Task;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_proto::v1::configuration_change::Change;
 
@@ -23,7 +24,7 @@ use crate::ui::command::Command;
 use crate::ui::forms::{Field, hidden};
 use crate::ui::parts::check;
 use crate::ui::text::{count, sentence};
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 pub(super) const RANGES_HINT: &str = "one on each line: 10.20.31.7, 10.20.31.0/26 or 10.20.31.7-10.20.31.9";
 
@@ -56,7 +57,7 @@ pub(super) async fn allow(visit: &Visit) -> Result<Plan, Failure> {
     };
     let (request, command) = adding(visit, &connector, vec![address.clone()])?;
     let around = v1::ListAllowlistEntriesRequest { containing: address.clone(), ..Default::default() };
-    let ((device, _), around) = tokio::try_join!(find(visit, &address), call!(visit, list_allowlist_entries, around))?;
+    let ((device, _), around) = tokio::try_join!(find(visit, &address), visit.ask(rpc::ListAllowlistEntries, &around))?;
     let around = around.entries.into_iter().filter(|entry| !is_any(&entry.range));
     let around: Vec<String> = around.map(|entry| format!("{} of connector {}", entry.range, entry.connector)).collect();
     let listed = (!around.is_empty()).then(|| format!("{address} is listed already, in {}", around.join(" and ")));
@@ -64,7 +65,7 @@ pub(super) async fn allow(visit: &Visit) -> Result<Plan, Failure> {
         @if let Some(listed) = &listed { (check(Tone::Warning, &sentence(listed))) }
         (device_checks(visit, &address, device.as_ref(), &connector).await?)
     };
-    Ok(Plan { checks, ..allowing(address, command, Call::AddRanges(request)) })
+    Ok(Plan { checks, ..allowing(address, command, Call::write(rpc::AddAllowlistEntries, request)) })
 }
 
 fn allowing(address: String, command: Command, call: Call) -> Plan {
@@ -150,7 +151,13 @@ pub(super) async fn add(visit: &Visit) -> Result<Plan, Failure> {
     let what = count(ranges.len() as u64, "range");
     let (request, command) = adding(visit, &connector, ranges)?;
     let (title, done) = (format!("Add {what} to {connector}"), format!("Added {what} to {connector}"));
-    Ok(Plan::new(title, done, command, Call::AddRanges(request), url("/connector", &[("name", &connector)])))
+    Ok(Plan::new(
+        title,
+        done,
+        command,
+        Call::write(rpc::AddAllowlistEntries, request),
+        url("/connector", &[("name", &connector)]),
+    ))
 }
 
 pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {
@@ -159,6 +166,9 @@ pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {
     let (title, done) = (format!("Remove {range} from {connector}"), format!("Removed {range} from {connector}"));
     let back = url("/connector", &[("name", &connector)]);
     let checks = check(Tone::Warning, &format!("Devices at {range} get the connector with the next wider range then."));
-    let call = Call::RemoveRanges(v1::RemoveAllowlistEntriesRequest { connector, ranges: vec![range], options: None });
+    let call = Call::write(
+        rpc::RemoveAllowlistEntries,
+        v1::RemoveAllowlistEntriesRequest { connector, ranges: vec![range], options: None },
+    );
     Ok(Plan { checks, ..Plan::new(title, done, command, call, back) })
 }

@@ -6,6 +6,7 @@ use posthouse_client::parse::words;
 use posthouse_client::words::Tone;
 use posthouse_policy::route::SendConnector;
 use posthouse_policy::setting::Kind;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, StringList};
 use serde_json::Value;
 
@@ -56,14 +57,14 @@ async fn tested_plan(
     let concerns_connection = request.auth_password.is_some()
         || request.oauth_secret.is_some()
         || changed.as_object().is_some_and(|fields| fields.iter().any(is_set));
-    let plan = plan(Call::PutRoute(Box::new(request.clone())));
+    let plan = plan(Call::write(rpc::PutRoute, request.clone()));
     if !concerns_connection || present.mx() || !visit.is_post || visit.params.text("step") != "review" {
         return Ok(plan);
     }
 
     let test = v1::TestChangeRequest { route: Some(request), domain: visit.params.owned("try"), ..Default::default() };
-    match visit.admin().test_change(visit.request(test, false)).await.map_err(Failure::from) {
-        Ok(reply) => Ok(plan.with_test(reply.into_inner(), "Every node passed the test.")),
+    match visit.send(rpc::TestChange, &test).await {
+        Ok(reply) => Ok(plan.with_test(reply, "Every node passed the test.")),
         Err(failure) => {
             let v1::Problem { code, message, cause, .. } = &*failure.problem;
             let why = if code == UNTESTABLE { cause.clone() } else { format!("{message}: {cause}") };
@@ -175,7 +176,7 @@ pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {
     let checks =
         check(Tone::Warning, "Its messages take the next route that fits. Without one, they wait until they expire.");
     let command = Command::new("route remove").argument(&name);
-    Ok(Plan { checks, ..Plan::new(title, done, command, Call::DeleteRoute(name), "/routes") })
+    Ok(Plan { checks, ..Plan::new(title, done, command, Call::by_name(rpc::DeleteRoute, name), "/routes") })
 }
 
 pub(super) async fn secret_form(visit: &Visit) -> Result<Form, Failure> {

@@ -7,6 +7,7 @@ use posthouse_client::messages::{messages, rule_holds};
 use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
 use posthouse_proto::problem::code;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, WriteOptions};
 
 use super::call::Outcome;
@@ -21,7 +22,7 @@ use crate::ui::forms::{Field, from_setup};
 use crate::ui::parts::{answer, begin, changes, check, differences, gap, guard_check, mark, problem, shape};
 use crate::ui::remedies;
 use crate::ui::text::{capital, count, sentence, text};
-use crate::visit::{Page, Visit, call};
+use crate::visit::{Page, Visit};
 
 /// How long a result waits until every node uses the change, so that the next page shows it on whichever node.
 const NODES_TIMEOUT_MS: u64 = 1500;
@@ -323,7 +324,7 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
 /// `Revision 41, on 3/3 nodes.`
 async fn on_nodes(visit: &Visit, revision: u64) -> (Tone, String) {
     let waited =
-        call!(visit, await_revision, v1::AwaitRevisionRequest { revision, timeout_ms: NODES_TIMEOUT_MS }).await;
+        visit.ask(rpc::AwaitRevision, &v1::AwaitRevisionRequest { revision, timeout_ms: NODES_TIMEOUT_MS }).await;
     let Ok(v1::AwaitRevisionReply { confirmed, missing, absent, .. }) = waited else {
         return (Tone::Good, format!("Revision {revision}."));
     };

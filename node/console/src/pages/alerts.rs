@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use posthouse_client::words::Tone;
 use posthouse_policy::route::Alert;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
@@ -12,10 +13,10 @@ use crate::ui::list::{Cell, List};
 use crate::ui::parts::{begin, changes, head, post_button};
 use crate::ui::tested;
 use crate::ui::text::{count, moment};
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
-    let all = call!(visit, list_alerts, v1::ListRequest { with_usage: true }).await?.alerts;
+    let all = visit.ask(rpc::ListAlerts, &v1::ListRequest { with_usage: true }).await?.alerts;
     let row = |alert: &v1::Alert| {
         let named = [("name", alert.name.as_str())];
         let buttons = [begin("Edit", "/change/edit-alert", &named), begin("Remove", "/change/remove-alert", &named)];
@@ -54,7 +55,7 @@ pub(crate) const PASSED: &str = "The receiver accepted a test from every node.";
 
 pub(crate) async fn test(visit: &Visit) -> Result<Page, Failure> {
     let request = v1::TestRequest { name: visit.params.needed("name")?, this_node_only: false };
-    let reply = visit.admin().test_alert(visit.request(request, false)).await?.into_inner();
+    let reply = visit.send(rpc::TestAlert, &request).await?;
     Ok(tested::page(visit, &reply, ["alert test", PASSED, "/alerts"]))
 }
 

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use posthouse_client::time_zone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
@@ -11,7 +12,7 @@ use crate::ui::forms::Field;
 use crate::ui::list::{Cell, List};
 use crate::ui::parts::{head, record_gaps};
 use crate::ui::text::{count, text};
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 
 /// The fields, which are also options of the command, with their labels.
 const FILTERS: [(&str, &str); 5] = [
@@ -35,7 +36,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
         after: params.owned("after"),
         limit: READ_MAX[usize::from(is_file)],
     };
-    let reply = visit.scan(call!(visit, list_actions, request)).await?;
+    let reply = visit.scan(visit.ask(rpc::ListActions, &request)).await?;
     let row = |action: &v1::Action| {
         vec![
             Cell::time(&action.time),

@@ -5,6 +5,7 @@ use maud::{Markup, html};
 use posthouse_client::words::Tone;
 use posthouse_policy::backup::PASSPHRASE_LENGTH_MIN;
 use posthouse_policy::state::Task;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
@@ -79,5 +80,5 @@ async fn create(visit: &Visit) -> Result<Vec<u8>, Failure> {
         return Err(Failure::invalid("the two passphrases differ", "type them again"));
     }
     let request = v1::CreateBackupRequest { passphrase: passphrase.unwrap_or_default() };
-    Ok(visit.admin().create_backup(visit.request(request, false)).await?.into_inner().file)
+    Ok(visit.send(rpc::CreateBackup, &request).await?.file)
 }

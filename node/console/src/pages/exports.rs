@@ -1,6 +1,7 @@
 //! The CSV files of the lists whose pages read only a part at a time.
 
 use posthouse_client::devices::{refusal_in_words, state as device_state};
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use super::queue::Selection;
@@ -8,7 +9,7 @@ use super::receiving::connectors::ranges_request;
 use crate::failure::Failure;
 use crate::ui::csv::{csv_file, lacking};
 use crate::ui::text::local;
-use crate::visit::{Answer, Visit, call};
+use crate::visit::{Answer, Visit};
 
 /// The most that the service lists.
 const ROWS_MAX: u32 = 10_000;
@@ -31,7 +32,7 @@ pub(crate) async fn devices(visit: &Visit) -> Result<Answer, Failure> {
     let state = visit.params.text("state").trim_start_matches("all").to_owned();
     let request =
         v1::ListDevicesRequest { state, text: visit.params.owned("find"), limit: ROWS_MAX, ..Default::default() };
-    let reply = visit.scan(call!(visit, list_devices, request)).await?;
+    let reply = visit.scan(visit.ask(rpc::ListDevices, &request)).await?;
     let last = lacking(reply.matched > reply.devices.len() as u64, &reply.gaps, &reply.unreachable);
     let row = |device: v1::Device| {
         let (state, refusal) = (device_state(&device).1.to_owned(), device.last_refusal.as_ref().map(refusal_in_words));
@@ -53,7 +54,7 @@ pub(crate) async fn devices(visit: &Visit) -> Result<Answer, Failure> {
 
 pub(crate) async fn ranges(visit: &Visit) -> Result<Answer, Failure> {
     let request = v1::ListAllowlistEntriesRequest { limit: ROWS_MAX, ..ranges_request(visit)? };
-    let reply = visit.scan(call!(visit, list_allowlist_entries, request)).await?;
+    let reply = visit.scan(visit.ask(rpc::ListAllowlistEntries, &request)).await?;
     let usage = reply.usage.unwrap_or_default();
     let row = |entry: v1::AllowlistEntry| {
         let [added, used, ends] = [&entry.created_at, &entry.last_seen, entry.expires_at()].map(time);
@@ -70,7 +71,7 @@ pub(crate) async fn ranges(visit: &Visit) -> Result<Answer, Failure> {
 
 pub(crate) async fn queue(visit: &Visit) -> Result<Answer, Failure> {
     let request = v1::QueueRequest { limit: ROWS_MAX, in_pages: true, ..Selection::of(visit).request };
-    let reply = visit.scan(call!(visit, queue_list, request)).await?;
+    let reply = visit.scan(visit.ask(rpc::QueueList, &request)).await?;
     let row = |message: v1::QueuedMessage| {
         [
             message.id,

@@ -5,13 +5,14 @@ use std::sync::LazyLock;
 
 use http::StatusCode;
 use maud::{Markup, html};
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::basics::Basics;
 use crate::failure::Failure;
 use crate::sign_in;
 use crate::ui::forms::Field;
-use crate::visit::{Role, Visit, call};
+use crate::visit::{Role, Visit};
 
 /// The service has the same limit, but checks it only after the person was created.
 const PASSWORD_CHARS_MIN: usize = 12;
@@ -56,11 +57,11 @@ pub(super) async fn save(visit: &Visit) -> Result<Option<String>, Failure> {
     let values = vec![setting("time_zone")?, setting("postmaster")?];
     let person = checked_person(visit).await?;
 
-    visit.admin().set_settings(visit.request(v1::SetSettingsRequest { values, ..Default::default() }, false)).await?;
+    visit.send(rpc::SetSettings, &v1::SetSettingsRequest { values, ..Default::default() }).await?;
     let Some((user, password)) = person else { return Ok(None) };
     let invitation = invite(visit, user, false).await?;
     let revision = invitation.written.unwrap_or_default().revision;
-    call!(visit, await_revision, v1::AwaitRevisionRequest { revision, timeout_ms: NODES_TIMEOUT_MS }).await?;
+    visit.ask(rpc::AwaitRevision, &v1::AwaitRevisionRequest { revision, timeout_ms: NODES_TIMEOUT_MS }).await?;
     sign_in::accept(visit, &invitation.url, password).await.map(Some)
 }
 
@@ -90,5 +91,5 @@ async fn invite(visit: &Visit, user: String, dry_run: bool) -> Result<v1::Create
     let options = Some(v1::WriteOptions { dry_run, ..Default::default() });
     let role = Role::Admin.as_str().to_owned();
     let request = v1::CreateConsoleLinkRequest { user, is_invitation: true, role, options };
-    Ok(visit.admin().create_console_link(visit.request(request, false)).await?.into_inner())
+    visit.send(rpc::CreateConsoleLink, &request).await
 }

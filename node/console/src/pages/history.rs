@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use posthouse_client::history::change;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, AuditRecord};
 
 use crate::failure::Failure;
@@ -10,7 +11,7 @@ use crate::ui::csv::csv_file;
 use crate::ui::forms::Field;
 use crate::ui::parts::{Table, begin, changes, differences};
 use crate::ui::text::{capital, short, text, when};
-use crate::visit::{Answer, Page, ROWS, Visit, call, role};
+use crate::visit::{Answer, Page, ROWS, Visit, role};
 
 /// The fields, which are also options of the command, with their labels.
 const FILTERS: [(&str, &str); 4] = [
@@ -23,7 +24,7 @@ const FILTERS: [(&str, &str); 4] = [
 /// The audit record of one revision.
 pub(crate) async fn record(visit: &Visit, revision: u64) -> Result<AuditRecord, Failure> {
     let request = v1::ListAuditRequest { limit: 1, before: revision.saturating_add(1), ..Default::default() };
-    let found = call!(visit, list_audit, request).await?.records.pop().filter(|record| record.revision == revision);
+    let found = visit.ask(rpc::ListAudit, &request).await?.records.pop().filter(|record| record.revision == revision);
     found.ok_or_else(|| Failure::not_found("change", &revision.to_string()))
 }
 
@@ -44,7 +45,7 @@ fn request(visit: &Visit, limit: u32) -> Result<v1::ListAuditRequest, Failure> {
 pub(crate) async fn csv(visit: &Visit) -> Result<Answer, Failure> {
     let request = request(visit, u32::MAX)?;
     let mut rows = vec![["revision", "change", "time", "who", "from", "reason"].map(str::to_owned).to_vec()];
-    for record in call!(visit, list_audit, request).await?.records {
+    for record in visit.ask(rpc::ListAudit, &request).await?.records {
         rows.push(vec![
             record.revision.to_string(),
             change(&record),
@@ -59,7 +60,7 @@ pub(crate) async fn csv(visit: &Visit) -> Result<Answer, Failure> {
 
 pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let (object, request) = (visit.params.text("object"), request(visit, ROWS + 1)?);
-    let mut records = call!(visit, list_audit, request).await?.records;
+    let mut records = visit.ask(rpc::ListAudit, &request).await?.records;
     let has_more = records.len() > ROWS as usize;
     records.truncate(ROWS as usize);
     let one = match visit.params.parsed("revision")? {
@@ -118,7 +119,7 @@ fn undo(visit: &Visit, record: &AuditRecord) -> Markup {
 async fn detail(visit: &Visit, revision: u64) -> Result<Markup, Failure> {
     let record = record(visit, revision).await?;
     let request = v1::HistoryDiffRequest { from: revision.saturating_sub(1), to: revision, object: String::new() };
-    let objects = call!(visit, history_diff, request).await.map(|reply| reply.objects).unwrap_or_default();
+    let objects = visit.ask(rpc::HistoryDiff, &request).await.map(|reply| reply.objects).unwrap_or_default();
     Ok(html! {
         article.card.detail { div {
             div.row { h2 { (text(&capital(&change(&record)))) } div.row.end { (undo(visit, &record)) } }

@@ -7,6 +7,7 @@ use posthouse_client::devices::refusal_in_words;
 use posthouse_client::messages::{event_reply, sender};
 use posthouse_client::time_zone;
 use posthouse_client::words::{Tone, size};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, QueueShowReply, Refusal, TraceEvent, TracedMessage};
 use posthouse_smtp::mail::HopName;
 
@@ -15,7 +16,7 @@ use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::parts::{answer, begin, changes, mark, record_gaps};
 use crate::ui::text::{capital, count, cut, distance, local, moment, sentence, subject, text, when};
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 /// The state of a failed message whose recipients have all got a new message.
 const SENT_AGAIN: &str = "sent again";
@@ -61,12 +62,11 @@ pub(super) fn refusal_address(refusal: &Refusal) -> String {
 pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), Failure> {
     let letters = Some(v1::LetterFilter { id: id.to_owned(), ..Default::default() });
     let (traced, queued) = tokio::try_join!(
-        call!(
-            visit,
-            message_trace,
-            v1::MessageTraceRequest { letters, since_secs: EVER_SECS, limit: 1, ..Default::default() }
+        visit.ask(
+            rpc::MessageTrace,
+            &v1::MessageTraceRequest { letters, since_secs: EVER_SECS, limit: 1, ..Default::default() }
         ),
-        call!(visit, queue_show, v1::QueueShowRequest { id: id.to_owned(), ..Default::default() }),
+        visit.ask(rpc::QueueShow, &v1::QueueShowRequest { id: id.to_owned(), ..Default::default() }),
     )?;
     let missing = record_gaps(&traced.gaps, &traced.unreachable, "The message may have been delivered.");
     let Some(message) = traced.messages.first() else {

@@ -9,6 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use maud::{Markup, html};
 use posthouse_client::messages::refusals_like;
 use posthouse_policy::connector::RemoteIpRange;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     self, LetterFilter, ListRefusalsRequest, MessageTraceReply, MessageTraceRequest, Refusal, TracedMessage,
 };
@@ -19,7 +20,7 @@ use crate::failure::Failure;
 use crate::ui::command::Command;
 use crate::ui::parts::{answered, record_gaps};
 use crate::ui::text::moment;
-use crate::visit::{ROWS, Visit, call};
+use crate::visit::{ROWS, Visit};
 
 /// No further round begins after this time. A round takes up to a second, so a search ends after about two.
 const LAST_ROUND: Duration = Duration::from_millis(1100);
@@ -201,7 +202,7 @@ impl Search {
         let refused = try_join_all(
             refused
                 .into_iter()
-                .map(|like| async move { call!(visit, list_refusals, ListRefusalsRequest { limit, ..like }).await }),
+                .map(|like| async move { visit.ask(rpc::ListRefusals, &ListRefusalsRequest { limit, ..like }).await }),
         );
         let traced = OptionFuture::from((!self.is_for_refusals()).then(|| self.trace(visit, rows, last_round)));
         let (traced, refused) = visit.scan(async { tokio::join!(traced, refused) }).await;
@@ -242,7 +243,7 @@ impl Search {
                     after: after.clone(),
                     ..self.request.clone()
                 };
-                async move { call!(visit, message_trace, request).await }
+                async move { visit.ask(rpc::MessageTrace, &request).await }
             });
             for mut reply in try_join_all(calls).await? {
                 // For the service a held message is also queued or deferred.

@@ -6,6 +6,7 @@ use posthouse_client::status::{Left, copies, front_state, front_trouble, node_st
 use posthouse_client::words::Tone;
 use posthouse_policy::advice::command;
 use posthouse_policy::state::Member as StoredMember;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, ClusterStatusReply, Front, Member};
 
 use super::overview::verdict;
@@ -14,7 +15,7 @@ use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::parts::{Table, answer, badge, begin, changes, problem, script};
 use crate::ui::text::{capital, count, local, sentence, text};
-use crate::visit::{Page, Visit, call};
+use crate::visit::{Page, Visit};
 
 pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let status = visit.status().await?;
@@ -52,7 +53,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
 
 /// For the result of a drain.
 pub(crate) async fn drained(visit: &Visit, name: &str) -> Markup {
-    let content = match call!(visit, cluster_status, v1::ClusterStatusRequest::default()).await {
+    let content = match visit.ask(rpc::ClusterStatus, &v1::ClusterStatusRequest::default()).await {
         Ok(status) => switch_off(visit, &status, name).await,
         Err(failure) => problem(&failure),
     };
@@ -97,7 +98,8 @@ async fn switch_off(visit: &Visit, status: &ClusterStatusReply, name: &str) -> M
         _ if !is_empty => not_yet(&sentence(&left.words(name))),
         _ => {
             let request = v1::CheckNodeRequest { node: name.to_owned(), destroy: false, whole_machine: true };
-            call!(visit, check_node, request)
+            visit
+                .ask(rpc::CheckNode, &request)
                 .await
                 .map_or_else(|failure| problem(&failure), |reply| checked(member, &reply))
         }

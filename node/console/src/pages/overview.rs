@@ -6,6 +6,7 @@ use posthouse_client::messages::{hop_error, messages};
 use posthouse_client::parse::grouped;
 use posthouse_client::status::{copies, effect_words, front_state, node_state};
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, ClusterStatusReply, DeviceTotals, ListDevicesReply, QueueShapeReply};
 
 use super::history::latest;
@@ -15,7 +16,7 @@ use crate::ui::command::Command;
 use crate::ui::parts::{class, gap, icon, mark, shape};
 use crate::ui::remedies::{advice, buttons};
 use crate::ui::text::{capital, count, distance, sentence, short, text};
-use crate::visit::{Page, Visit, call};
+use crate::visit::{Page, Visit};
 
 /// Days in a row of bars.
 const BARS: usize = 14;
@@ -28,11 +29,14 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
         visit.refused_devices(),
         visit.queue(),
         visit.held(),
-        call!(visit, queue_list, v1::QueueRequest { limit: 1, in_pages: true, ..Default::default() }),
-        call!(visit, list_audit, v1::ListAuditRequest { limit: FEW as u32, without_nodes: true, ..Default::default() }),
+        visit.ask(rpc::QueueList, &v1::QueueRequest { limit: 1, in_pages: true, ..Default::default() }),
+        visit.ask(
+            rpc::ListAudit,
+            &v1::ListAuditRequest { limit: FEW as u32, without_nodes: true, ..Default::default() }
+        ),
     )?;
     let totals = devices.totals.clone().unwrap_or_default();
-    let is_new = call!(visit, list_routes, v1::ListRequest::default()).await?.routes.is_empty();
+    let is_new = visit.ask(rpc::ListRoutes, &v1::ListRequest::default()).await?.routes.is_empty();
     let (tone, title, detail) = match verdict(&status) {
         (Tone::Good, _, detail) if is_new => (Tone::Warning, "Mail has no route yet".to_owned(), detail),
         verdict => verdict,

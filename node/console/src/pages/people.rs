@@ -2,6 +2,7 @@
 
 use maud::html;
 use posthouse_client::words::{Tone, logins, or_dash};
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
@@ -9,10 +10,10 @@ use crate::ui::command::Command;
 use crate::ui::list::{Cell, List};
 use crate::ui::parts::{begin, changes, head};
 use crate::ui::text::{count, moment};
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
-    let mut all = call!(visit, list_administrators, v1::ListRequest::default()).await?.administrators;
+    let mut all = visit.ask(rpc::ListAdministrators, &v1::ListRequest::default()).await?.administrators;
     all.retain(|person| !person.has_token || person.has_password || person.has_certificate || person.has_oidc);
     let details = |person: &v1::Administrator| {
         let newest = person.sessions.iter().max_by_key(|session| &session.created_at);
@@ -44,7 +45,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
 }
 
 pub(crate) async fn tokens(visit: &Visit) -> Result<Answer, Failure> {
-    let mut all = call!(visit, list_administrators, v1::ListRequest::default()).await?.administrators;
+    let mut all = visit.ask(rpc::ListAdministrators, &v1::ListRequest::default()).await?.administrators;
     all.retain(|token| token.has_token);
     let list = List {
         file: "tokens.csv",

@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use posthouse_client::messages::{hop_error, messages, recipients, sender};
 use posthouse_client::parse::grouped;
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, QueueShapeReply, QueueShapeRow, QueuedMessage};
 
 use crate::failure::Failure;
@@ -12,7 +13,7 @@ use crate::ui::command::Command;
 use crate::ui::parts::{Table, answer, badge, begin, changes, gap};
 use crate::ui::remedies::QUEUE_FILTERS;
 use crate::ui::text::{capital, count, short, text, when};
-use crate::visit::{Page, ROWS, Visit, call};
+use crate::visit::{Page, ROWS, Visit};
 
 /// The columns of `by_age`.
 const AGES: [&str; 7] =
@@ -63,10 +64,10 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let (shape, held, listed, rules, quarantine, nodes) = tokio::try_join!(
         visit.queue(),
         visit.held(),
-        visit.scan(call!(visit, queue_list, request)),
-        call!(visit, list_queue_rules, v1::ListRequest::default()),
-        call!(visit, queue_quarantine, v1::QuarantineRequest::default()),
-        call!(visit, list_nodes, v1::ListRequest::default()),
+        visit.scan(visit.ask(rpc::QueueList, &request)),
+        visit.ask(rpc::ListQueueRules, &v1::ListRequest::default()),
+        visit.ask(rpc::QueueQuarantine, &v1::QuarantineRequest::default()),
+        visit.ask(rpc::ListNodes, &v1::ListRequest::default()),
     )?;
     let queued = nodes.nodes.iter().map(|node| node.queued).sum::<u64>().max(shape.letters);
     let kept: u64 = nodes.nodes.iter().map(|node| node.kept).sum();

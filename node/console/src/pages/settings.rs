@@ -2,6 +2,7 @@
 
 use maud::html;
 use posthouse_client::words::or_dash;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
@@ -10,10 +11,10 @@ use crate::ui::list::{Cell, List};
 use crate::ui::parts::{begin, head};
 use crate::ui::setting_words::{hint, label};
 use crate::ui::text::{count, text};
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
-    let mut all = call!(visit, list_settings, v1::ListRequest::default()).await?.settings;
+    let mut all = visit.ask(rpc::ListSettings, &v1::ListRequest::default()).await?.settings;
     let is_changed = |setting: &v1::Setting| setting.value != setting.default_value;
     all.sort_by_key(|setting| !is_changed(setting));
     let row = |setting: &v1::Setting| {

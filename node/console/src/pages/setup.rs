@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, SetupStep};
 
 use super::clients::server::{Server, console_host};
@@ -18,7 +19,7 @@ use crate::ui::next_hop::{PROVIDERS, provider, stages};
 use crate::ui::parts::{gap, icon, mark, problem};
 use crate::ui::text::{moment, text};
 use crate::ui::uploads;
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 
 /// The name of each step, its title, what it asks for, and the words that decline it.
 const STEPS: [[&str; 4]; 9] = [
@@ -61,7 +62,7 @@ async fn refused(visit: &Visit, step: &str, failure: &Failure) -> Result<Answer,
 async fn show(visit: &Visit, failed: Option<(&str, &Failure)>) -> Result<Page, Failure> {
     let failure_of = |name| failed.filter(|(step, _)| *step == name).map(|(_, failure)| failure);
     let (setup, status, basics) = tokio::try_join!(visit.setup(), visit.status(), visit.basics())?;
-    let certificates = call!(visit, list_certificates, v1::ListRequest::default()).await?.certificates;
+    let certificates = visit.ask(rpc::ListCertificates, &v1::ListRequest::default()).await?.certificates;
     let (route, Progress { done, needed, .. }) = (visit.route(&setup.route).await.ok(), Progress::of(&setup));
     let next = setup.steps.iter().find(|step| step.state == "open").map(|step| step.name.as_str());
     // The links between the kinds of exports come back to their step.

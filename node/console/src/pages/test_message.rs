@@ -5,13 +5,14 @@ use std::time::Duration;
 use maud::{Markup, html};
 use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, TraceEvent, TracedMessage};
 
 use super::message::short_timeline;
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::parts::{answer, problem};
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 /// How long Send waits for the first attempt, so that the next page has its result also without script.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -19,12 +20,12 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) async fn send(visit: &Visit) -> Result<(), Failure> {
     let request = v1::SendTestMessageRequest { recipient: visit.params.owned("recipient") };
-    let id = call!(visit, send_test_message, request).await?.id;
+    let id = visit.ask(rpc::SendTestMessage, &request).await?.id;
     let request =
         v1::MessageTraceRequest { letters: Some(v1::LetterFilter { id, ..Default::default() }), ..Default::default() };
     let is_untried = |found: v1::MessageTraceReply| found.messages.iter().all(|message| message.status == "queued");
     let attempt = async {
-        while call!(visit, message_trace, request.clone()).await.is_ok_and(is_untried) {
+        while visit.ask(rpc::MessageTrace, &request.clone()).await.is_ok_and(is_untried) {
             tokio::time::sleep(PAUSE).await;
         }
     };

@@ -177,7 +177,7 @@ pub(crate) async fn check_listing(world: &'static World) {
         return;
     }
     let (before, request) = (messages(), v1::QueueRequest { limit: 1_000, ..Default::default() });
-    let Ok(list) = admin!(world, &world.hosts[0], queue_list, request) else { return };
+    let Ok(list) = admin!(world, &world.hosts[0], QueueList, request) else { return };
     if !list.arriving.is_empty() || !list.unreachable.is_empty() || is_disturbed() {
         return;
     }

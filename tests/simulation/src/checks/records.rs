@@ -107,7 +107,7 @@ pub(crate) async fn refuse_and_search(world: &'static World) {
         let (request, began_ms) =
             (v1::ListRefusalsRequest { session_id: format!("<{number}@search>"), ..Default::default() }, true_ms());
         let process = host.machine.process();
-        if admin!(world, host, list_refusals, request).is_ok()
+        if admin!(world, host, ListRefusals, request).is_ok()
             && process == host.machine.process()
             && let Some(now_ms) = host.now_ms()
         {
@@ -165,17 +165,17 @@ async fn ask(world: &World, host: &Host) -> Result<(Answer, Gaps), Error> {
     let traced = admin!(
         world,
         host,
-        message_trace,
+        MessageTrace,
         v1::MessageTraceRequest { since_secs: 1 << 30, limit: ALL, ..Default::default() }
     )?;
     let report =
-        admin!(world, host, report, v1::ReportRequest { by: "sender".to_owned(), limit: ALL, ..Default::default() })?;
+        admin!(world, host, Report, v1::ReportRequest { by: "sender".to_owned(), limit: ALL, ..Default::default() })?;
     let request =
         v1::ListRefusalsRequest { client_ip: STRANGER.to_string(), since_ms, limit: ALL, ..Default::default() };
-    let refused = admin!(world, host, list_refusals, request)?;
+    let refused = admin!(world, host, ListRefusals, request)?;
     let request =
         v1::ListActionsRequest { action: "session refused".to_owned(), since_ms, limit: ALL, ..Default::default() };
-    let audited = admin!(world, host, list_actions, request)?;
+    let audited = admin!(world, host, ListActions, request)?;
     let originals = traced.messages.into_iter().filter(|message| message.message_id.ends_with("@sim>"));
     answer.statuses.extend(originals.filter_map(|message| Some((number_in(&message.message_id)?, message.status))));
     let counts = |row: &v1::ReportRow| {
@@ -203,7 +203,7 @@ async fn ask(world: &World, host: &Host) -> Result<(Answer, Gaps), Error> {
 /// All messages, and the refusals of the stranger.
 async fn of_devices(world: &World, host: &Host, this_node_only: bool) -> Result<(u64, u64), Error> {
     let devices =
-        admin!(world, host, list_devices, v1::ListDevicesRequest { this_node_only, limit: ALL, ..Default::default() })?
+        admin!(world, host, ListDevices, v1::ListDevicesRequest { this_node_only, limit: ALL, ..Default::default() })?
             .devices;
     let refused =
         devices.iter().filter(|device| device.address == STRANGER.to_string()).flat_map(|device| &device.refused);

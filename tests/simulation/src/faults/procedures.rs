@@ -88,7 +88,7 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
         }
         Kind::Label => {
             let labels = vec![v1::Label { key: "site".to_owned(), value: Some(strike.random.below(2).to_string()) }];
-            admin!(world, member(world).await?, set_node, v1::SetNodeRequest { node, labels, ..Default::default() })?;
+            admin!(world, member(world).await?, SetNode, v1::SetNodeRequest { node, labels, ..Default::default() })?;
         }
         Kind::CopiesUnwanted => {
             let disables = strike.random.one_in(2);
@@ -106,14 +106,14 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
                 ranges: vec![device.to_string()],
                 options: administrator::options(),
             };
-            admin!(world, member(world).await?, remove_allowlist_entries, request)?;
+            admin!(world, member(world).await?, RemoveAllowlistEntries, request)?;
         }
         Kind::Quota => strike.with_connectors(|connector| connector.recipients_per_day = Some(10)).await?,
         Kind::SmallBound => {
             places::set_kept_bytes_max(1 << 20);
             let values = vec![v1::SettingValue { key: "keep_failed_mib".to_owned(), value: Some("1".to_owned()) }];
             let request = v1::SetSettingsRequest { values, options: administrator::options(), ..Default::default() };
-            admin!(world, member(world).await?, set_settings, request)?;
+            admin!(world, member(world).await?, SetSettings, request)?;
             for host in world.nodes_from(host.number).take(2).flat_map(|host| [host; 2]) {
                 Mail { domains: &[next_hop::NEVER], lines: LARGE_LINES, ..Mail::plain(world) }.send(world, host);
             }
@@ -134,14 +134,14 @@ impl Strike {
     pub(super) async fn set_state(&self, state: &str, move_queue: bool) -> Result<(), Error> {
         let (node, state) = (self.host.name.clone(), state.to_owned());
         let request = v1::SetNodeStateRequest { node, state, move_queue, ..Default::default() };
-        admin!(self.world, member(self.world).await?, set_node_state, request).map(drop)
+        admin!(self.world, member(self.world).await?, SetNodeState, request).map(drop)
     }
 
     async fn remove(&self, force: bool) -> Result<(), Error> {
         let request = v1::RemoveNodeRequest { node: self.host.name.clone(), force, ..Default::default() };
         let member = member(self.world).await?;
         let identity = member.identity().ok_or("the node is in no cluster")?;
-        let revision = admin!(self.world, member, remove_node, request)?.revision;
+        let revision = admin!(self.world, member, RemoveNode, request)?.revision;
         if self.world.plan.has_secret {
             single::removed(self.host, identity.cluster_id, revision);
         }
@@ -216,20 +216,20 @@ impl Strike {
             let mut kept = administrator::kept(&id);
             let mut request = v1::QueueRequest { ids: vec![id], ..Default::default() };
             let reply = match order {
-                Order::Hold => admin!(world, host, queue_hold, request),
-                Order::Release => admin!(world, host, queue_release, request),
-                Order::Delete => admin!(world, host, queue_delete, request),
-                Order::Bounce => admin!(world, host, queue_bounce, request),
-                Order::Resend => admin!(world, host, message_resend, kept),
+                Order::Hold => admin!(world, host, QueueHold, request),
+                Order::Release => admin!(world, host, QueueRelease, request),
+                Order::Delete => admin!(world, host, QueueDelete, request),
+                Order::Bounce => admin!(world, host, QueueBounce, request),
+                Order::Resend => admin!(world, host, MessageResend, kept),
                 Order::ResendElsewhere => {
                     let (recipient, other) = orders::other_address(number);
                     (kept.letters.get_or_insert_default().recipient, kept.deliver_to) = (recipient, vec![other]);
-                    admin!(world, host, message_resend, kept)
+                    admin!(world, host, MessageResend, kept)
                 }
-                Order::Purge => admin!(world, host, message_purge, kept),
+                Order::Purge => admin!(world, host, MessagePurge, kept),
                 Order::Redirect => {
                     request.to = format!("{OUTSIDE}:{}", next_hop::OTHER_PORT);
-                    admin!(world, host, queue_redirect, request)
+                    admin!(world, host, QueueRedirect, request)
                 }
             }?;
             if reply.changed > 0 {

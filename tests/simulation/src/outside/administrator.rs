@@ -45,7 +45,8 @@ macro_rules! admin {
     ($world:expr, $host:expr, $method:ident, $request:expr) => {{
         let request = $request;
         $crate::outside::administrator::call($world, $host, stringify!($method), move |channel| async move {
-            posthouse_proto::v1::admin_client::AdminClient::new(channel).$method(request).await
+            let admin = posthouse_proto::rpc::AdminClient::new(channel);
+            admin.send(posthouse_proto::rpc::$method, &request).await.map(tonic::Response::new)
         })
         .await
     }};
@@ -70,7 +71,7 @@ pub(crate) async fn call<T: Send + 'static, F: Future<Output = Result<Response<T
     call: impl FnOnce(Channel) -> F + Send + 'static,
 ) -> Result<T, Error> {
     let address = SocketAddr::new(host.machine.ip(), UnixListener::PORT);
-    let is_question = method.contains("status") || method.contains("list");
+    let is_question = ["status", "list"].iter().any(|word| method.to_lowercase().contains(word));
     let time_max = Duration::from_secs(if is_question { 8 } else { 30 });
     let result = world.outside(async move {
         let connect = tower::service_fn(move |_| async move { TcpStream::connect(address).await.map(TokioIo::new) });
@@ -116,7 +117,7 @@ fn askable(world: &World) -> Vec<&Host> {
 pub(crate) async fn status(world: &'static World) -> Result<(&'static Host, v1::ClusterStatusReply), Error> {
     for host in askable(world) {
         let asked_ms = true_ms();
-        if let Ok(status) = admin!(world, host, cluster_status, v1::ClusterStatusRequest::default())
+        if let Ok(status) = admin!(world, host, ClusterStatus, v1::ClusterStatusRequest::default())
             && status.leader.is_some()
             && status.mail_risks.iter().all(|risk| risk.kind != "no_quorum")
         {
@@ -132,7 +133,7 @@ pub(crate) async fn status(world: &'static World) -> Result<(&'static Host, v1::
 /// Whether the next node names `host` as its leader.
 pub(crate) async fn is_named_leader(world: &'static World, host: &Host) -> bool {
     let next = &world.nodes()[(host.number + 1) % world.plan.nodes];
-    let status = admin!(world, next, cluster_status, v1::ClusterStatusRequest::default());
+    let status = admin!(world, next, ClusterStatus, v1::ClusterStatusRequest::default());
     status.is_ok_and(|status| status.leader.as_ref() == Some(&host.name))
 }
 
@@ -217,7 +218,7 @@ pub(super) async fn back_up(world: &'static World) -> Result<(), Error> {
         return Ok(());
     }
     let request = v1::CreateBackupRequest { passphrase: PASSPHRASE.to_owned() };
-    std::fs::write(BACKUP, admin!(world, &world.hosts[0], create_backup, request)?.file)
+    std::fs::write(BACKUP, admin!(world, &world.hosts[0], CreateBackup, request)?.file)
         .map_err(|error| error.to_string())
 }
 
@@ -255,7 +256,7 @@ pub(super) async fn configure(world: &'static World, host: &Host) -> Result<(), 
     let identity = host.identity().ok_or("the node is in no cluster")?;
     if !world.plan.keeps_failed {
         let values = vec![v1::SettingValue { key: "keep_failed_hours".to_owned(), value: Some("0".to_owned()) }];
-        admin!(world, host, set_settings, v1::SetSettingsRequest { values, options: options(), ..Default::default() })?;
+        admin!(world, host, SetSettings, v1::SetSettingsRequest { values, options: options(), ..Default::default() })?;
     }
     let route = v1::Route {
         name: "all".to_owned(),
@@ -264,8 +265,8 @@ pub(super) async fn configure(world: &'static World, host: &Host) -> Result<(), 
         ..Default::default()
     };
     let request = v1::PutRouteRequest { route: Some(route), create: true, options: options(), ..Default::default() };
-    if admin!(world, host, put_route, request.clone()).is_err() {
-        admin!(world, host, put_route, v1::PutRouteRequest { create: false, ..request })?;
+    if admin!(world, host, PutRoute, request.clone()).is_err() {
+        admin!(world, host, PutRoute, v1::PutRouteRequest { create: false, ..request })?;
     }
     let connector = |name: &str, port: u16, ranges: &[&str]| v1::Connector {
         name: name.to_owned(),
@@ -287,8 +288,8 @@ pub(super) async fn configure(world: &'static World, host: &Host) -> Result<(), 
     });
     for connector in relays.into_iter().chain([connector("others", Connector::Withdrawn.port(), &["10.0.0.0/8"])]) {
         let request = v1::PutConnectorRequest { connector: Some(connector), create: true, options: options() };
-        if admin!(world, host, put_connector, request.clone()).is_err() {
-            admin!(world, host, put_connector, v1::PutConnectorRequest { create: false, ..request })?;
+        if admin!(world, host, PutConnector, request.clone()).is_err() {
+            admin!(world, host, PutConnector, v1::PutConnectorRequest { create: false, ..request })?;
         }
     }
     CONFIGURED.with_borrow_mut(|configured| configured.insert(identity.cluster_id));
@@ -302,7 +303,7 @@ fn shadow_policy(connector: &str) -> String {
 pub(crate) async fn change_connectors(world: &'static World, change: impl Fn(&mut v1::Connector)) -> Result<(), Error> {
     let host = member(world).await?;
     let mut changes = Vec::new();
-    for known in admin!(world, host, list_connectors, v1::ListRequest::default())?.connectors {
+    for known in admin!(world, host, ListConnectors, v1::ListRequest::default())?.connectors {
         let mut connector = v1::Connector { name: known.name, ..Default::default() };
         change(&mut connector);
         let request = v1::PutConnectorRequest { connector: Some(connector), create: false, options: options() };
@@ -310,7 +311,7 @@ pub(crate) async fn change_connectors(world: &'static World, change: impl Fn(&mu
     }
     let request =
         v1::ChangeConfigurationRequest { changes, share_revisions: world.plan.seed % 8 < 4, ..Default::default() };
-    let results = admin!(world, host, change_configuration, request)?.results;
+    let results = admin!(world, host, ChangeConfiguration, request)?.results;
     let changed: Vec<_> = results.into_iter().filter_map(|one| one.write).filter(|write| write.changed).collect();
     let is_shared = changed.windows(2).any(|pair| pair[0].revision == pair[1].revision);
     journal::count("changes of several connectors in one revision", u64::from(is_shared));
@@ -365,7 +366,7 @@ pub(crate) async fn join(world: &'static World, host: &Host) -> Result<(), Error
 pub(super) async fn add(world: &'static World, host: &Host) -> Result<(), Error> {
     let (member, status) = status(world).await?;
     let request = v1::CreateJoinTokenRequest { role: "voter".to_owned(), ttl_secs: 86_400, uses: 1, options: None };
-    let token = admin!(world, member, create_join_token, request)?.token;
+    let token = admin!(world, member, CreateJoinToken, request)?.token;
     let replaces = status.members.into_iter().map(|one| one.name).find(|name| *name == host.name).unwrap_or_default();
     local!(world, host, join_cluster, v1::JoinClusterRequest { token, replaces, ..Default::default() }).map(drop)
 }

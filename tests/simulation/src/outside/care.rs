@@ -116,7 +116,7 @@ impl Care {
         } else if status.mail_risks.iter().any(|risk| risk.kind == signals::LOST_DISK) {
             self.act("the loss is accepted");
             let request = v1::AcceptLossRequest { node: String::new(), options: administrator::options() };
-            let _ = admin!(world, member, accept_loss, request);
+            let _ = admin!(world, member, AcceptLoss, request);
             // It may have included a loss that no status has shown.
             signals::loss_is_told();
         }
@@ -177,7 +177,7 @@ impl Care {
                 self.act(&format!("{} is still drained", host.name));
                 let (node, state) = (host.name.clone(), "active".to_owned());
                 let request = v1::SetNodeStateRequest { node, state, ..Default::default() };
-                let _ = admin!(world, member, set_node_state, request);
+                let _ = admin!(world, member, SetNodeState, request);
             }
             Some(one) if one.reachable => {}
             _ => {
@@ -243,10 +243,10 @@ impl Care {
         let ids = if is_calm { Vec::new() } else { orders::lift_old_holds() };
         if orders::are_released() || !ids.is_empty() {
             let request = v1::QueueRequest { all: ids.is_empty(), ids, ..Default::default() };
-            let _ = admin!(world, member, queue_release, request);
+            let _ = admin!(world, member, QueueRelease, request);
         }
         if checks::are_kept_sent() {
-            let _ = admin!(world, member, message_resend, administrator::kept(""));
+            let _ = admin!(world, member, MessageResend, administrator::kept(""));
         }
         let is_due = (orders::are_released() || !is_calm) && true_ms() > self.released_ms.get() + RELEASE_PAUSE_MS;
         let may_release = |host: &&Host| is_due && !host.is_ailing.get() && places::has_parked(host.number);
@@ -254,7 +254,7 @@ impl Care {
             self.act(&format!("the quarantine of {} is released", host.name));
             let (verb, ids) = ("release".to_owned(), places::release_parked(host.number));
             let request = v1::QuarantineRequest { this_node_only: true, verb, ids, options: None };
-            let _ = admin!(world, host, queue_quarantine, request);
+            let _ = admin!(world, host, QueueQuarantine, request);
             self.released_ms.set(true_ms());
         }
     }

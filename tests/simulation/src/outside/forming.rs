@@ -71,7 +71,7 @@ async fn check_unconfigured(world: &World, host: &Host) {
 pub(super) async fn allow(world: &'static World, member: &Host, host: &Host) -> Result<(), Error> {
     checks::single::allowed(host);
     let request = v1::AllowAgainRequest { name: host.name.clone(), ..Default::default() };
-    admin!(world, member, allow_again, request).map(drop)
+    admin!(world, member, AllowAgain, request).map(drop)
 }
 
 /// Allows the name of a machine, and waits until it has joined by itself.

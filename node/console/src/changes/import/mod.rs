@@ -15,6 +15,7 @@ use posthouse_import::exports::Product;
 use posthouse_import::upload::{self, UploadedExport};
 use posthouse_policy::address::MapKind;
 use posthouse_policy::state::HISTORY_OBJECTS_PER_CHANGE_MAX;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, ListRequest, WriteOptions};
 use posthouse_runtime::shutdown::run_blocking;
 use xxhash_rust::xxh3::xxh3_64;
@@ -27,7 +28,7 @@ use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::from_setup;
 use crate::ui::uploads::{PRODUCTS, export_fields};
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 const DIRECTORY: &str = "relay.d";
 
@@ -125,8 +126,8 @@ fn leave_out_routes(objects: &mut Objects, cluster: &Objects) -> Vec<LeftOut> {
 async fn listed(visit: &Visit, export: &UploadedExport) -> Result<Listed, Failure> {
     let mut all = Listed {
         connectors: visit.connectors().await?,
-        domains: call!(visit, list_domains, ListRequest::default()).await?.domains,
-        routes: call!(visit, list_routes, ListRequest::default()).await?.routes,
+        domains: visit.ask(rpc::ListDomains, &ListRequest::default()).await?.domains,
+        routes: visit.ask(rpc::ListRoutes, &ListRequest::default()).await?.routes,
         ..Listed::default()
     };
     let imported: BTreeSet<&String> = export.summary.connectors.iter().map(|found| &found.name).collect();
@@ -134,7 +135,7 @@ async fn listed(visit: &Visit, export: &UploadedExport) -> Result<Listed, Failur
     for own in &all.connectors {
         let mut request = v1::ListAllowlistEntriesRequest { connector: own.name.clone(), ..Default::default() };
         loop {
-            let page = call!(visit, list_allowlist_entries, request.clone()).await?;
+            let page = visit.ask(rpc::ListAllowlistEntries, &request.clone()).await?;
             all.ranges.extend(page.entries);
             let Some(last) = all.ranges.last().filter(|_| page.more) else { break };
             (request.after_connector, request.after_range) = (last.connector.clone(), last.range.clone());
@@ -150,7 +151,7 @@ async fn rules(visit: &Visit, kind: MapKind) -> Result<Vec<v1::AddressRule>, Fai
     let mut request = v1::ListAddressRulesRequest { kind: kind.as_str().to_owned(), ..Default::default() };
     let mut rules = Vec::new();
     loop {
-        let page = call!(visit, list_address_rules, request.clone()).await?;
+        let page = visit.ask(rpc::ListAddressRules, &request.clone()).await?;
         rules.extend(page.rules);
         if page.next.is_empty() {
             return Ok(rules);

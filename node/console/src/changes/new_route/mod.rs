@@ -8,6 +8,7 @@ mod wanted;
 use maud::{Markup, html};
 use posthouse_client::connector::values;
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use self::guides::Guide;
@@ -22,15 +23,15 @@ use crate::ui::next_hop::{PROVIDERS, destination};
 use crate::ui::parts::{answer, check, problem};
 
 use crate::ui::text::sentence;
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 pub(super) const UNTESTABLE: &str = "PH-TEST-001";
 
 pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
     let (routes, domains, certificates, connectors) = tokio::try_join!(
-        call!(visit, list_routes, v1::ListRequest::default()),
-        call!(visit, list_domains, v1::ListRequest::default()),
-        call!(visit, list_certificates, v1::ListRequest::default()),
+        visit.ask(rpc::ListRoutes, &v1::ListRequest::default()),
+        visit.ask(rpc::ListDomains, &v1::ListRequest::default()),
+        visit.ask(rpc::ListCertificates, &v1::ListRequest::default()),
         visit.connectors(),
     )?;
     let ((provider, way), wanted) = (chosen(visit), Wanted::read(visit, &routes.routes));
@@ -123,7 +124,7 @@ fn mail(visit: &Visit, routes: &[v1::Route], domains: &[&str], connectors: &[v1:
 }
 
 pub(super) async fn plan(visit: &Visit) -> Result<Plan, Failure> {
-    let routes = call!(visit, list_routes, v1::ListRequest::default()).await?.routes;
+    let routes = visit.ask(rpc::ListRoutes, &v1::ListRequest::default()).await?.routes;
     let Wanted { request, command, replaced } = Wanted::read(visit, &routes)?;
     let untested = |why: &str| (answer(Tone::Warning, "The route is not tested.", why), Markup::default());
     // The fields may have changed since Test.
@@ -153,7 +154,7 @@ pub(super) async fn plan(visit: &Visit) -> Result<Plan, Failure> {
         checks,
         verdict: Some(verdict),
         connects,
-        ..Plan::new(title, done, command, Call::PutRoute(Box::new(request)), "/routes")
+        ..Plan::new(title, done, command, Call::write(rpc::PutRoute, request), "/routes")
     })
 }
 

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use posthouse_client::words::Tone;
 use posthouse_policy::advice::Warning;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use super::wanted::chosen;
@@ -21,7 +22,7 @@ impl Trial {
     pub(super) async fn run(visit: &Visit, put: &v1::PutRouteRequest) -> Result<Self, Failure> {
         let request =
             v1::TestChangeRequest { route: Some(put.clone()), domain: visit.params.owned("try"), ..Default::default() };
-        let reply = visit.admin().test_change(visit.request(request, false)).await?.into_inner();
+        let reply = visit.send(rpc::TestChange, &request).await?;
         let mut route = put.route.clone().unwrap_or_default();
         // The node may have found another host in the DNS.
         let found = reply.results.iter().map(|result| result.server.clone()).find(|server| !server.is_empty());

@@ -5,6 +5,7 @@ use posthouse_client::connector::values;
 use posthouse_client::devices::attempt;
 use posthouse_client::words::{Tone, is_any};
 use posthouse_policy::state::Task;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Device, ExplainIpRequest};
 use posthouse_smtp::mail::is_internal;
 
@@ -12,16 +13,16 @@ use crate::failure::Failure;
 use crate::ui::forms::Field;
 use crate::ui::parts::{check, guard_check};
 use crate::ui::text::sentence;
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 pub(crate) const ENDS: [(&str, &str); 4] =
     [("never", "Never"), ("7d", "In 7 days"), ("90d", "In 90 days"), ("365d", "In a year")];
 
 /// The record of an address, and the nodes that did not answer.
 pub(crate) async fn find(visit: &Visit, address: &str) -> Result<(Option<Device>, Vec<String>), Failure> {
-    let mut reply =
-        call!(visit, list_devices, v1::ListDevicesRequest { client_ip: address.to_owned(), ..Default::default() })
-            .await?;
+    let mut reply = visit
+        .ask(rpc::ListDevices, &v1::ListDevicesRequest { client_ip: address.to_owned(), ..Default::default() })
+        .await?;
     Ok((reply.devices.pop(), reply.unreachable))
 }
 
@@ -85,7 +86,7 @@ pub(crate) async fn device_checks(
     let refusal = device.and_then(|device| device.last_refusal.as_ref());
     let request =
         ExplainIpRequest { in_connector: connector.to_owned(), this_node_only: true, ..attempt(address, refusal) };
-    let tried = call!(visit, explain_ip, request).await.ok().filter(|_| refusal.is_some());
+    let tried = visit.ask(rpc::ExplainIp, &request).await.ok().filter(|_| refusal.is_some());
     let connector = visit.connector(connector).await?;
     let domains = values(&connector.allowed_recipient_domains).join(", ");
     let whom = match connector.relay.as_str() {
@@ -124,7 +125,7 @@ pub(crate) async fn preview(
     let request =
         v1::AddAllowlistEntriesRequest { connector: connector.to_owned(), ranges, note, options, ..Default::default() };
     let (checks, tried) =
-        tokio::join!(device_checks(visit, address, device, connector), call!(visit, add_allowlist_entries, request));
+        tokio::join!(device_checks(visit, address, device, connector), visit.ask(rpc::AddAllowlistEntries, &request));
     Ok(html! {
         (checks?)
         @match tried {

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use posthouse_client::connector::{auth_word, tls_word, values};
 use posthouse_client::words::{Tone, size};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Connector};
 
 use super::server::{Server, console_host};
@@ -10,7 +11,7 @@ use crate::failure::Failure;
 use crate::ui::command::Command;
 use crate::ui::parts::{answer, problem};
 use crate::ui::text::{moment, text};
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 
 pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let (address, user) = (visit.params.text("address"), visit.params.text("user"));
@@ -65,9 +66,9 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
     let (status, connectors, certificates, login, seen) = tokio::try_join!(
         visit.status(),
         visit.connectors(),
-        call!(visit, list_certificates, v1::ListRequest::default()),
+        visit.ask(rpc::ListCertificates, &v1::ListRequest::default()),
         login,
-        visit.scan(call!(visit, list_devices, seen)),
+        visit.scan(visit.ask(rpc::ListDevices, &seen)),
     )?;
     let is_served =
         |connector: &&Connector| certificates.endpoints.iter().any(|endpoint| Some(endpoint.port) == port(connector));
@@ -83,8 +84,9 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
             usable.min_by_key(|connector| port(connector) != Some(587))
         }
         None => {
-            let explained =
-                call!(visit, explain_ip, v1::ExplainIpRequest { ip: address.to_owned(), ..Default::default() }).await?;
+            let explained = visit
+                .ask(rpc::ExplainIp, &v1::ExplainIpRequest { ip: address.to_owned(), ..Default::default() })
+                .await?;
             connectors.iter().find(|connector| connector.name == explained.connector && connector.relay != "none")
         }
     };

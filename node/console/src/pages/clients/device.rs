@@ -8,6 +8,7 @@ use posthouse_client::replies;
 use posthouse_client::words::{Tone, is_any, size};
 use posthouse_policy::connector::{SenderPattern, StepKind};
 use posthouse_policy::state::Task;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Device, ExplainIpReply, ExplainIpRequest, Refusal};
 use posthouse_smtp::mail::reply;
 
@@ -18,7 +19,7 @@ use crate::ui::command::Command;
 use crate::ui::parts::{answer, begin, changes, class, mark, shape};
 use crate::ui::remedies::{advice, buttons};
 use crate::ui::text::{capital, count, moment, sentence, short, text, when};
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 /// Connectors that are tried for a refused device.
 const TRIED_MAX: usize = 8;
@@ -39,12 +40,12 @@ pub(crate) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
             (device.sender.clone(), device.user.clone(), !device.user.is_empty());
         request.port = port_of(visit, &device.connector).await?;
     }
-    let explained = match call!(visit, explain_ip, request.clone()).await {
+    let explained = match visit.ask(rpc::ExplainIp, &request.clone()).await {
         Ok(explained) => explained,
         // What the device sent is no address, or its login is gone.
         Err(_) => {
             request = ExplainIpRequest { ip: address.to_owned(), port: request.port, ..Default::default() };
-            call!(visit, explain_ip, request.clone()).await?
+            visit.ask(rpc::ExplainIp, &request.clone()).await?
         }
     };
     let is_refused_now = explained.verdict != "accept";
@@ -133,7 +134,7 @@ pub(crate) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
 
 /// The card of "Test an address".
 pub(crate) async fn tested(visit: &Visit, request: ExplainIpRequest) -> Result<Markup, Failure> {
-    let explained = call!(visit, explain_ip, request.clone()).await?;
+    let explained = visit.ask(rpc::ExplainIp, &request.clone()).await?;
     let (tone, first, more) = decision(&request, &explained);
     let refusal = Refusal { reply: explained.reply.clone(), user: request.user.clone(), ..Refusal::default() };
     let may_help = explained.verdict != "accept" && is_about_address(&refusal);
@@ -165,7 +166,7 @@ async fn refusal_of_session(visit: &Visit, address: &str) -> Result<Option<Refus
     }
     let request =
         v1::ListRefusalsRequest { session_id, client_ip: address.to_owned(), since_ms: Some(0), ..Default::default() };
-    Ok(visit.scan(call!(visit, list_refusals, request)).await?.refusals.pop())
+    Ok(visit.scan(visit.ask(rpc::ListRefusals, &request)).await?.refusals.pop())
 }
 
 async fn port_of(visit: &Visit, connector: &str) -> Result<u32, Failure> {
@@ -179,7 +180,7 @@ async fn allowed_since(visit: &Visit, address: &str, explained: &ExplainIpReply)
         containing: address.to_owned(),
         ..Default::default()
     };
-    let entries = call!(visit, list_allowlist_entries, request).await?.entries;
+    let entries = visit.ask(rpc::ListAllowlistEntries, &request).await?.entries;
     Ok(match entries.iter().find(|entry| entry.range == explained.range && !is_any(&entry.range)) {
         Some(entry) => {
             format!("This device is allowed since {}, by connector {}.", moment(&entry.created_at), entry.connector)
@@ -347,7 +348,7 @@ async fn allow(visit: &Visit, request: &ExplainIpRequest, device: Option<&Device
     }
     let tries = connectors_for_devices(visit).await?.into_iter().take(TRIED_MAX).map(|connector| async {
         let as_if = ExplainIpRequest { in_connector: connector.name.clone(), this_node_only: true, ..request.clone() };
-        call!(visit, explain_ip, as_if).await.is_ok_and(|tried| tried.verdict == "accept").then_some(connector)
+        visit.ask(rpc::ExplainIp, &as_if).await.is_ok_and(|tried| tried.verdict == "accept").then_some(connector)
     });
     let connectors: Vec<v1::Connector> = join_all(tries.collect::<Vec<_>>()).await.into_iter().flatten().collect();
     let sender = if SenderPattern::is_one_address(&request.sender) { request.sender.as_str() } else { "" };

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use maud::{Markup, html};
 use posthouse_client::devices::refusal_in_words;
 use posthouse_client::parse::grouped;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Device};
 
 use super::device;
@@ -14,7 +15,7 @@ use crate::ui::command::Command;
 use crate::ui::forms::Field;
 use crate::ui::parts::{begin, changes, find, problem, record_gaps};
 use crate::ui::text::{count, distance, local, moment, short};
-use crate::visit::{Page, ROWS, Visit, call};
+use crate::visit::{Page, ROWS, Visit};
 
 /// State, name of the tab, heading of the list, and what an empty list means.
 const TABS: [(&str, &str, &str, &str); 4] = [
@@ -47,7 +48,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let request =
         v1::ListDevicesRequest { state: state.to_owned(), text: text.clone(), limit: ROWS, skip, ..Default::default() };
     let is_shared = tab == "refused" && skip == 0 && text.is_empty();
-    let listed = if is_shared { refused } else { visit.scan(call!(visit, list_devices, request)).await?.into() };
+    let listed = if is_shared { refused } else { visit.scan(visit.ask(rpc::ListDevices, &request)).await?.into() };
     let shown = named.clone().or_else(|| listed.devices.first().map(|device| device.address.clone()));
     let detail = match &shown {
         Some(address) => device::detail(visit, address).await?,

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use maud::{Markup, html};
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Certificate};
 
 use crate::failure::Failure;
@@ -10,14 +11,14 @@ use crate::ui::command::Command;
 use crate::ui::list::{Cell, List};
 use crate::ui::parts::{answer, begin, changes};
 use crate::ui::text::local;
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 
 /// The certificate for clients that neither their connector nor their host name leads to another certificate.
 pub(crate) const DEFAULT: &str = "default";
 const EXPIRES_SOON_SECS: i64 = 30 * 86_400;
 
 pub(crate) async fn all(visit: &Visit) -> Result<Vec<Certificate>, Failure> {
-    Ok(call!(visit, list_certificates, v1::ListRequest::default()).await?.certificates)
+    Ok(visit.ask(rpc::ListCertificates, &v1::ListRequest::default()).await?.certificates)
 }
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {

@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use posthouse_client::connector::{auth_word, bind_words, relay_word, tls_word, values};
 use posthouse_client::words::{Tone, is_any};
 use posthouse_policy::connector::ReceiveConnector;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, AllowlistEntry, Connector, LintFinding};
 
 use crate::failure::Failure;
@@ -13,7 +14,7 @@ use crate::ui::forms::{editable, json, text_of, title};
 use crate::ui::list::{Cell, List};
 use crate::ui::parts::{Table, answer, badge, begin, changes, find, usage_gaps};
 use crate::ui::text::{capital, count, sentence, short, text, when};
-use crate::visit::{Answer, Page, ROWS, Visit, call};
+use crate::visit::{Answer, Page, ROWS, Visit};
 
 /// `Clients in 12 ranges may send to anyone without a login.`
 pub(crate) fn who_may(connector: &Connector) -> String {
@@ -36,8 +37,8 @@ pub(crate) fn who_may(connector: &Connector) -> String {
 
 pub(crate) async fn list(visit: &Visit) -> Result<Answer, Failure> {
     let (reply, certificates) = tokio::try_join!(
-        call!(visit, list_connectors, v1::ListRequest { with_usage: true }),
-        call!(visit, list_certificates, v1::ListRequest::default()),
+        visit.ask(rpc::ListConnectors, &v1::ListRequest { with_usage: true }),
+        visit.ask(rpc::ListCertificates, &v1::ListRequest::default()),
     )?;
     let has_implicit_tls = |binding: &String| {
         certificates
@@ -115,15 +116,13 @@ pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
         ..Default::default()
     };
     let (aliases, rewrites, connector, ranges, lint) = tokio::try_join!(
-        call!(visit, list_address_rules, own("alias")),
-        call!(visit, list_address_rules, own("rewrite")),
+        visit.ask(rpc::ListAddressRules, &own("alias")),
+        visit.ask(rpc::ListAddressRules, &own("rewrite")),
         visit.connector(&name),
-        call!(visit, list_allowlist_entries, request),
-        visit.scan(call!(
-            visit,
-            lint_allowlist,
-            v1::LintAllowlistRequest { connector: name.clone(), ..Default::default() }
-        )),
+        visit.ask(rpc::ListAllowlistEntries, &request),
+        visit.scan(
+            visit.ask(rpc::LintAllowlist, &v1::LintAllowlistRequest { connector: name.clone(), ..Default::default() })
+        ),
     )?;
     let (named, object) = ([("name", name.as_str())], json(&connector));
     let changed = editable::<ReceiveConnector>().filter(|setting| !setting.is_default(&object[setting.name]));

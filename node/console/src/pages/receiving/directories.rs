@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use posthouse_client::connector::values;
 use posthouse_client::words::Tone;
 use posthouse_policy::credential::Directory;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
@@ -13,7 +14,7 @@ use crate::ui::list::{Cell, List};
 use crate::ui::parts::{begin, changes, head, post_button};
 use crate::ui::tested;
 use crate::ui::text::count;
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 
 /// The settings that a new directory asks for in words of its own.
 const FIRST: [&str; 3] = ["servers", "user", "offline_for_secs"];
@@ -25,8 +26,8 @@ pub(crate) const PASSED: &str = "The directory answers every node.";
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     let (all, logins) = tokio::try_join!(
-        call!(visit, list_directories, v1::ListRequest::default()),
-        call!(visit, list_credentials, v1::ListRequest::default()),
+        visit.ask(rpc::ListDirectories, &v1::ListRequest::default()),
+        visit.ask(rpc::ListCredentials, &v1::ListRequest::default()),
     )?;
     let groups: Vec<_> = logins
         .credentials
@@ -67,7 +68,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
 
 pub(crate) async fn test(visit: &Visit) -> Result<Page, Failure> {
     let request = v1::TestRequest { name: visit.params.needed("name")?, this_node_only: false };
-    let reply = visit.admin().test_directory(visit.request(request, false)).await?.into_inner();
+    let reply = visit.send(rpc::TestDirectory, &request).await?;
     Ok(tested::page(visit, &reply, ["directory test", PASSED, "/directories"]))
 }
 

@@ -2,6 +2,7 @@
 
 use maud::html;
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Credential};
 
 use crate::failure::Failure;
@@ -9,10 +10,10 @@ use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::list::{Cell, List};
 use crate::ui::parts::{begin, changes, usage_gaps};
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
-    let reply = call!(visit, list_credentials, v1::ListRequest { with_usage: true }).await?;
+    let reply = visit.ask(rpc::ListCredentials, &v1::ListRequest { with_usage: true }).await?;
     let list = List {
         file: "logins.csv",
         title: "Logins of devices",

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use maud::{Markup, html};
 use posthouse_client::parse::grouped;
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListFailedHandshakesReply, ListFailedHandshakesRequest, ReportReply};
 
 use super::chart::{meter, swatch};
@@ -17,7 +18,7 @@ use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::list::Cell;
 use crate::ui::text::count;
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 pub(super) const LIST_NAME: &str = "encryption";
 
@@ -44,7 +45,7 @@ struct Device<'a> {
 pub(super) async fn old_handshakes(visit: &Visit, span: &Span) -> Result<ListFailedHandshakesReply, Failure> {
     let since_secs = Timestamp::now().duration_since(span.since).as_secs().max(1).unsigned_abs();
     let request = ListFailedHandshakesRequest { since_secs, weak_only: true, ..Default::default() };
-    let mut reply = call!(visit, list_failed_handshakes, request).await?;
+    let mut reply = visit.ask(rpc::ListFailedHandshakes, &request).await?;
     reply.handshakes.retain(|one| one.first_at.parse().is_ok_and(|first: Timestamp| first < span.until));
     Ok(reply)
 }

@@ -6,6 +6,7 @@ use jiff::Unit;
 use maud::{Markup, html};
 use posthouse_client::connector::values;
 use posthouse_client::parse::grouped;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, QuotaUse, ReportReply, ReportRequest, ReportRow};
 
 use super::chart::{Bar, Chart, Piece, meter};
@@ -18,7 +19,7 @@ use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::list::Cell;
 use crate::ui::text::{count, short};
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 const NEAR_PER_CENT: u64 = 80;
 const QUOTAS_SHOWN: usize = 4;
@@ -34,9 +35,9 @@ pub(super) struct Limits {
 impl Limits {
     pub(super) async fn read(visit: &Visit, span: &Span) -> Result<Self, Failure> {
         let (days, routes, quotas) = tokio::try_join!(
-            call!(visit, report, ReportRequest { by: "route".to_owned(), per: "day".to_owned(), ..span.request() }),
-            call!(visit, list_routes, v1::ListRequest::default()),
-            call!(visit, list_quotas, v1::ListRequest::default()),
+            visit.ask(rpc::Report, &ReportRequest { by: "route".to_owned(), per: "day".to_owned(), ..span.request() }),
+            visit.ask(rpc::ListRoutes, &v1::ListRequest::default()),
+            visit.ask(rpc::ListQuotas, &v1::ListRequest::default()),
         )?;
         // Without a smart host the limit holds for each domain, and not for the route's sum.
         let limited = routes

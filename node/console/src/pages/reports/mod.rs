@@ -16,6 +16,7 @@ use maud::{Markup, html};
 use posthouse_client::parse::grouped;
 use posthouse_client::time_zone;
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListFailedHandshakesReply, ReportReply, ReportRow};
 use posthouse_runtime::shutdown::run_blocking;
 
@@ -25,7 +26,7 @@ use crate::ui::csv::lacking;
 use crate::ui::list::List;
 use crate::ui::parts::{answer, answered, icon, record_gaps};
 use crate::ui::text::{count, text};
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 use limits::Limits;
 use names::{CONNECTORS, DEVICES, DOMAINS, Dimension, LOGINS, NAMES_MAX, SENDERS, largest_cause};
 use parts::{FEW, LIST, Listing, csv_address, share};
@@ -50,7 +51,7 @@ struct Named {
 pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let span = &Span::of(visit)?;
     let read = async {
-        let before = call!(visit, report, span.before().request());
+        let before = visit.ask(rpc::Report, &span.before().request());
         let (traffic, before, old) =
             tokio::try_join!(Traffic::read(visit, span), before, encryption::old_handshakes(visit, span))?;
         let named =

@@ -1,6 +1,7 @@
 //! Mail by device, sender, recipient domain, login or connector.
 
 use maud::{Markup, html};
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ReportReply, ReportRequest, ReportRow};
 
 use super::chart::meter;
@@ -10,7 +11,7 @@ use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::list::Cell;
 use crate::ui::text::{count, cut};
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 /// Names in a list. The other names are one row.
 pub(super) const NAMES_MAX: usize = 10_000;
@@ -48,7 +49,7 @@ impl Dimension {
             limit: limit as u32,
             ..span.request()
         };
-        call!(visit, report, request).await
+        visit.ask(rpc::Report, &request).await
     }
 
     /// What its card is sorted by.

@@ -3,6 +3,7 @@
 use jiff::Unit;
 use maud::{Markup, html};
 use posthouse_client::parse::grouped;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{ReportReply, ReportRequest, ReportRow};
 
 use super::chart::{Bar, Chart, Piece, meter, swatch};
@@ -12,7 +13,7 @@ use crate::failure::Failure;
 use crate::pages::period::shown;
 use crate::ui::list::Cell;
 use crate::ui::text::{count, text};
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 /// What the marks A, B and C have most of.
 pub(super) const PEAKS: [Counted; 3] = [Counted::Refused, Counted::Delivered, Counted::Failed];
@@ -65,7 +66,7 @@ const MONTHS: Words =
 
 impl<'a> Traffic<'a> {
     pub(super) async fn read(visit: &Visit, span: &'a Span) -> Result<Self, Failure> {
-        let mut reply = call!(visit, report, ReportRequest { per: "hour".to_owned(), ..span.request() }).await?;
+        let mut reply = visit.ask(rpc::Report, &ReportRequest { per: "hour".to_owned(), ..span.request() }).await?;
         let parts = span.parts(span.unit());
         let (mut sums, mut hours) = (vec![Numbers::default(); parts.len()], [Numbers::default(); 24]);
         for row in std::mem::take(&mut reply.rows) {

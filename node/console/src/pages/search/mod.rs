@@ -8,6 +8,7 @@ use maud::{Markup, html};
 use posthouse_client::devices::state;
 use posthouse_client::parse::grouped;
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use super::message_search::{Found, Search};
@@ -18,7 +19,7 @@ use crate::ui::command::Command;
 use crate::ui::list::{Cell, List};
 use crate::ui::parts::{answer, answered, badge, mark};
 use crate::ui::text::{capital, count, marked, short, when};
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 use objects::{Hit, Kind};
 
 const USUAL_DAYS: i64 = 7;
@@ -43,7 +44,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     }
     let search = Search::of(visit, word, USUAL_DAYS)?;
     let request = v1::ListDevicesRequest { text: word.to_owned(), limit: DEVICES_MAX, ..Default::default() };
-    let others = async { tokio::join!(call!(visit, list_devices, request), Box::pin(objects::find(visit, word))) };
+    let others = async { tokio::join!(visit.ask(rpc::ListDevices, &request), Box::pin(objects::find(visit, word))) };
     let (found, (devices, mut objects)) = tokio::join!(search.run(visit, MESSAGES_MAX), visit.scan(others));
     let (found, devices) = (found?, devices?);
     objects.unfinished.extend((devices.matched > DEVICES_MAX.into()).then_some(DEVICES[1]));

@@ -3,13 +3,14 @@
 use http::StatusCode;
 use posthouse_client::connector::values;
 use posthouse_client::words::senders;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
 use crate::pages::receiving::connectors::who_may;
 use crate::params::url;
 use crate::sitemap::{DAILY, GROUPS, Section};
-use crate::visit::{ROWS, Visit, call};
+use crate::visit::{ROWS, Visit};
 
 /// Pages of aliases that are read.
 const ALIAS_PAGES_MAX: usize = 5;
@@ -40,8 +41,8 @@ pub(super) struct Objects {
 
 /// The objects of a call without arguments.
 macro_rules! all {
-    ($visit:expr, $method:ident . $field:ident) => {
-        Box::pin(call!($visit, $method, v1::ListRequest::default())).await.map(|reply| reply.$field)
+    ($visit:expr, $call:ident . $field:ident) => {
+        Box::pin($visit.ask(rpc::$call, &v1::ListRequest::default())).await.map(|reply| reply.$field)
     };
 }
 
@@ -55,12 +56,12 @@ pub(super) async fn find(visit: &Visit, word: &str) -> Objects {
 
 impl Objects {
     async fn add_receiving(&mut self, visit: &Visit) {
-        self.add(["login", "logins"], "key", all!(visit, list_credentials.credentials), |login| {
+        self.add(["login", "logins"], "key", all!(visit, ListCredentials.credentials), |login| {
             let sends = format!("May send as {}", senders(&login).join(", "));
             let is_on = Some(login.enabled() && !login.expired);
             Hit { is_on, ..listed(Section::Logins, &login.user, &[login.note(), login.owner(), login.group(), &sends]) }
         });
-        let connectors = all!(visit, list_connectors.connectors).map(|mut all| {
+        let connectors = all!(visit, ListConnectors.connectors).map(|mut all| {
             all.retain(|one| self.is_in(&one.name) || self.is_in(one.comment()));
             all
         });
@@ -69,7 +70,7 @@ impl Objects {
             ..hit(url("/connector", &[("name", &one.name)]), &one.name, &[one.comment(), &who_may(&one)])
         });
         let request = v1::ListAllowlistEntriesRequest { text: self.word.clone(), limit: ROWS, ..Default::default() };
-        let ranges = call!(visit, list_allowlist_entries, request).await;
+        let ranges = visit.ask(rpc::ListAllowlistEntries, &request).await;
         self.unfinished.extend(ranges.as_ref().is_ok_and(|reply| reply.more).then_some("ranges"));
         self.add(["range", "ranges"], "in", ranges.map(|reply| reply.entries), |one| {
             hit(
@@ -78,27 +79,27 @@ impl Objects {
                 &[&one.note, &one.owner, &one.ticket],
             )
         });
-        self.add(["directory", "directories"], "people", all!(visit, list_directories.directories), |one| {
+        self.add(["directory", "directories"], "people", all!(visit, ListDirectories.directories), |one| {
             listed(Section::Directories, &one.name, &[&values(&one.servers).join(", ")])
         });
-        self.add(["certificate", "certificates"], "key", all!(visit, list_certificates.certificates), |one| {
+        self.add(["certificate", "certificates"], "key", all!(visit, ListCertificates.certificates), |one| {
             listed(Section::Certificates, &one.name, &[&one.names.join(", ")])
         });
     }
 
     async fn add_sending(&mut self, visit: &Visit) {
-        self.add(["route", "routes"], "out", all!(visit, list_routes.routes), |one| {
+        self.add(["route", "routes"], "out", all!(visit, ListRoutes.routes), |one| {
             let [domains, hosts] = [&one.address_spaces, &one.smart_hosts].map(|list| values(list).join(", "));
             Hit { is_on: Some(one.enabled()), ..listed(Section::Routes, &one.name, &[one.comment(), &domains, &hosts]) }
         });
-        self.add(["domain", "domains"], "mail", all!(visit, list_domains.domains), |one| {
+        self.add(["domain", "domains"], "mail", all!(visit, ListDomains.domains), |one| {
             listed(Section::Domains, &one.name, &[])
         });
         let aliases = self.aliases(visit).await;
         self.add(["alias", "aliases"], "swap", aliases, |one| {
             listed(Section::Aliases, &one.pattern, &[&one.to.join(", ")])
         });
-        self.add(["DKIM key", "DKIM keys"], "key", all!(visit, list_dkim_keys.keys), |one| {
+        self.add(["DKIM key", "DKIM keys"], "key", all!(visit, ListDkimKeys.keys), |one| {
             listed(Section::Dkim, &one.domain, &[&one.selector])
         });
     }
@@ -107,13 +108,13 @@ impl Objects {
         self.add(["node", "nodes"], "nodes", Ok(visit.visitor.nodes.clone()), |name| {
             listed(Section::Nodes, &name, &[])
         });
-        self.add(["alert", "alerts"], "warn", all!(visit, list_alerts.alerts), |one| {
+        self.add(["alert", "alerts"], "warn", all!(visit, ListAlerts.alerts), |one| {
             listed(Section::Alerts, &one.name, &[])
         });
-        self.add(["account", "accounts"], "people", all!(visit, list_administrators.administrators), |one| {
+        self.add(["account", "accounts"], "people", all!(visit, ListAdministrators.administrators), |one| {
             listed(if one.has_token { Section::Tokens } else { Section::People }, &one.name, &[&one.role])
         });
-        self.add(["setting", "settings"], "set", all!(visit, list_settings.settings), |one| {
+        self.add(["setting", "settings"], "set", all!(visit, ListSettings.settings), |one| {
             hit(Section::Settings.entry().0.to_owned(), &one.key.replace('_', " "), &[&one.key])
         });
         let sections = DAILY.iter().map(|(section, _)| *section).chain(GROUPS.iter().flat_map(|group| group.sections));
@@ -126,7 +127,7 @@ impl Objects {
         let (mut found, mut after) = (Vec::new(), String::new());
         for _ in 0..ALIAS_PAGES_MAX {
             let request = v1::ListAddressRulesRequest { kind: "alias".to_owned(), after, ..Default::default() };
-            let reply = call!(visit, list_address_rules, request).await?;
+            let reply = visit.ask(rpc::ListAddressRules, &request).await?;
             found.extend(
                 reply.rules.into_iter().filter(|one| one.to.iter().chain([&one.pattern]).any(|text| self.is_in(text))),
             );

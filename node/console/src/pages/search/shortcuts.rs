@@ -4,11 +4,12 @@ use std::net::IpAddr;
 
 use posthouse_client::replies;
 use posthouse_policy::connector::RemoteIpRange;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
 use crate::params::url;
-use crate::visit::{Visit, call};
+use crate::visit::Visit;
 
 #[derive(Debug, PartialEq, Eq)]
 enum Wanted<'a> {
@@ -71,7 +72,7 @@ pub(super) async fn address(visit: &Visit) -> Result<Option<String>, Failure> {
                 limit: 1,
                 ..Default::default()
             };
-            match visit.scan(call!(visit, list_refusals, request)).await?.refusals.first() {
+            match visit.scan(visit.ask(rpc::ListRefusals, &request)).await?.refusals.first() {
                 Some(refusal) => url("/devices", &[("address", &refusal.client_ip), ("session", id)]),
                 None => url("/messages", &[("session", id), ("since", "30d")]),
             }

@@ -1,6 +1,7 @@
 //! Aliases of recipients, and rewrites of senders.
 
 use maud::html;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
@@ -9,7 +10,7 @@ use crate::ui::command::Command;
 use crate::ui::list::{Cell, List};
 use crate::ui::parts::{begin, changes, head};
 use crate::ui::text::count;
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 
 /// `alias`, or `rewrite` if the field `kind` says so. It is the word of the service and of the command.
 pub(crate) fn kind(visit: &Visit) -> &'static str {
@@ -20,7 +21,7 @@ pub(crate) async fn rules(visit: &Visit) -> Result<Vec<v1::AddressRule>, Failure
     let (mut all, mut after) = (Vec::new(), String::new());
     loop {
         let request = v1::ListAddressRulesRequest { kind: kind(visit).to_owned(), after, ..Default::default() };
-        let reply = call!(visit, list_address_rules, request).await?;
+        let reply = visit.ask(rpc::ListAddressRules, &request).await?;
         all.extend(reply.rules);
         after = reply.next;
         if after.is_empty() {

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use posthouse_client::words::Tone;
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
@@ -10,10 +11,10 @@ use crate::ui::list::{Cell, List};
 use crate::ui::parts::{begin, changes, head, post_button};
 use crate::ui::tested;
 use crate::ui::text::{count, text};
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
-    let keys = call!(visit, list_dkim_keys, v1::ListRequest::default()).await?.keys;
+    let keys = visit.ask(rpc::ListDkimKeys, &v1::ListRequest::default()).await?.keys;
     let row = |key: &v1::DkimKey| {
         let named = [("domain", key.domain.as_str()), ("selector", &key.selector)];
         let rotated = [("domain", key.domain.as_str()), ("algorithm", &key.algorithm), ("rotate", "true")];
@@ -61,7 +62,7 @@ fn record(key: &v1::DkimKey) -> Markup {
 
 /// For the result of a change: what to publish for the key with this name in DNS.
 pub(crate) async fn to_publish(visit: &Visit, record_name: &str) -> Markup {
-    let keys = call!(visit, list_dkim_keys, v1::ListRequest::default()).await.unwrap_or_default().keys;
+    let keys = visit.ask(rpc::ListDkimKeys, &v1::ListRequest::default()).await.unwrap_or_default().keys;
     html! {
         p { "Publish a TXT record with the name " strong #record-name { (text(record_name)) } ". The page DKIM has its text too." }
         @if let Some(key) = keys.iter().find(|key| key.record_name == record_name) {
@@ -73,7 +74,7 @@ pub(crate) async fn to_publish(visit: &Visit, record_name: &str) -> Markup {
 
 pub(crate) async fn check_records(visit: &Visit) -> Result<Page, Failure> {
     let request = v1::CheckDkimKeysRequest { domain: visit.params.needed("name")?, this_node_only: false };
-    let reply = visit.admin().check_dkim_keys(visit.request(request, false)).await?.into_inner();
+    let reply = visit.send(rpc::CheckDkimKeys, &request).await?;
     let result = |key: v1::CheckedDkimKey| v1::TestResult {
         node: key.node,
         server: format!("selector {}", key.selector),

@@ -1,6 +1,7 @@
 //! Accepted domains.
 
 use maud::{Markup, html};
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
@@ -10,7 +11,7 @@ use crate::ui::list::{Cell, List};
 use crate::ui::parts::{begin, changes, head};
 use crate::ui::setting_words::label;
 use crate::ui::text::count;
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 
 const TYPES: [(&str, &str); 3] = [
     ("authoritative", "All its mailboxes are in this organization"),
@@ -19,7 +20,7 @@ const TYPES: [(&str, &str); 3] = [
 ];
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
-    let all = call!(visit, list_domains, v1::ListRequest::default()).await?.domains;
+    let all = visit.ask(rpc::ListDomains, &v1::ListRequest::default()).await?.domains;
     let row = |domain: &v1::Domain| {
         let remove =
             changes(visit, &domain.name, &[begin("Remove", "/change/remove-domain", &[("name", &domain.name)])]);

@@ -6,6 +6,7 @@ use posthouse_client::messages::{hop_error, messages};
 use posthouse_client::parse::grouped;
 use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
+use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Route};
 
 use crate::failure::Failure;
@@ -17,7 +18,7 @@ use crate::ui::next_hop::destination;
 use crate::ui::parts::{answer, begin, changes, check, head, problem, record_gaps};
 use crate::ui::remedies::warnings;
 use crate::ui::text::{sentence, text};
-use crate::visit::{Answer, Page, Visit, call};
+use crate::visit::{Answer, Page, Visit};
 
 const DAY_MS: i64 = 24 * 3_600_000;
 /// Time limit for the test of a route.
@@ -28,10 +29,10 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     let filter = Some(v1::QueueRequest { in_pages: true, ..Default::default() });
     let waiting = v1::QueueShapeRequest { filter, by: by.clone(), ..Default::default() };
     let (routes, queue, day, older) = tokio::try_join!(
-        call!(visit, list_routes, v1::ListRequest::default()),
-        visit.scan(call!(visit, queue_shape, waiting)),
-        call!(visit, report, v1::ReportRequest { since_ms, by, limit: u32::MAX, ..Default::default() }),
-        call!(visit, list_audit, v1::ListAuditRequest { until_ms: since_ms, limit: 1, ..Default::default() }),
+        visit.ask(rpc::ListRoutes, &v1::ListRequest::default()),
+        visit.scan(visit.ask(rpc::QueueShape, &waiting)),
+        visit.ask(rpc::Report, &v1::ReportRequest { since_ms, by, limit: u32::MAX, ..Default::default() }),
+        visit.ask(rpc::ListAudit, &v1::ListAuditRequest { until_ms: since_ms, limit: 1, ..Default::default() }),
     )?;
     let settled = older.records.first().map_or(0, |record| record.revision);
     let list = List {
@@ -145,7 +146,7 @@ pub(crate) async fn test(visit: &Visit) -> Result<Page, Failure> {
         this_node_only: false,
     };
     // The service refuses a role that is too low also without an address.
-    let tested = call!(visit, test_route, request).await;
+    let tested = visit.ask(rpc::TestRoute, &request).await;
     let lacks_address =
         !is_asked && tested.as_ref().is_err_and(|failure| failure.status == http::StatusCode::BAD_REQUEST);
     let tested = (!lacks_address).then_some(tested);
