@@ -32,10 +32,13 @@ use posthouse_policy::state::{
 };
 use posthouse_proto::json::JsonCall;
 use posthouse_proto::rpc::{self, AdminClient, AdminServer};
-use posthouse_proto::v1::{
-    self, counts_client::CountsClient, front_link_client::FrontLinkClient, front_link_server::FrontLinkServer,
-    join_client::JoinClient, join_server::JoinServer, peer_client::PeerClient,
-};
+use posthouse_proto::v1;
+use posthouse_proto::v1::counts_client::CountsClient;
+use posthouse_proto::v1::front_link_client::FrontLinkClient;
+use posthouse_proto::v1::front_link_server::FrontLinkServer;
+use posthouse_proto::v1::join_client::JoinClient;
+use posthouse_proto::v1::join_server::JoinServer;
+use posthouse_proto::v1::peer_client::PeerClient;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_smtp::mail::{Domain, Envelope, ForwardPath, ReversePath};
 use posthouse_storage::spool::{
@@ -50,12 +53,12 @@ use tonic::transport::{Channel, Server};
 use tonic::{Code, Request, Status};
 use tower::ServiceExt;
 
-use super::cluster::ca_sha256;
-use super::messages::queue::ask_all;
-use super::messages::resend::{Order, Work, send_next};
-use super::{
-    AdminService, Context, ContextSlot, FrontLinkService, FrontReports, JoinService, LastBackup, PushedReadiness,
-};
+use crate::cluster::join_tokens::ca_sha256;
+use crate::context::front_reports::FrontReports;
+use crate::context::{Context, ContextSlot, silent_nodes};
+use crate::messages::queue::ask_all;
+use crate::messages::resend::{Order, Work, send_next};
+use crate::{AdminService, FrontLinkService, JoinService, LastBackup, PushedReadiness};
 
 const TOKEN: &str = "token";
 const SECRET: &str = "secret";
@@ -629,7 +632,7 @@ async fn other_nodes_are_asked_while_our_own_queue_is_searched() {
         expires_at_ms: i64::MAX,
         created_by: "test".to_owned(),
     };
-    let silent_port = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let silent_port = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let joins = Change::AddMember {
         token_id,
         secret_sha256,
@@ -656,7 +659,7 @@ async fn other_nodes_are_asked_while_our_own_queue_is_searched() {
         Ok::<_, QueueError>("found")
     };
     let everywhere = v1::QueueRequest::default();
-    let answers = crate::peers::hurried(ask_all(context, &everywhere, search, rpc::QueueList, &everywhere));
+    let answers = silent_nodes::hurried(ask_all(context, &everywhere, search, rpc::QueueList, &everywhere));
     let (found, came, unreachable) = tokio::time::timeout(SOON, answers).await.unwrap().unwrap();
     assert_eq!((found, came.len(), unreachable), (Some("found"), 0, vec!["n2".to_owned()]));
     member.stop().await;

@@ -1,5 +1,8 @@
 //! The administration interface of a node: gRPC services, conversion between API and domain types, and the HTTP pages
 //! for monitoring. It makes no decisions about mail or cluster state; it proposes changes and shows results.
+//!
+//! It has four layers, and each imports only from those before it: the context with rights, input, other nodes and
+//! writing; the subjects; the status and the verdict, which read the subjects; the service.
 #![forbid(unsafe_code)]
 
 #[cfg(test)]
@@ -13,35 +16,40 @@ mod convert;
 #[cfg(test)]
 mod dry_run_tests;
 pub mod http;
+mod input;
 mod messages;
 mod peers;
 mod problem;
+mod quotas;
 mod records;
-mod repeated;
 mod rights;
+mod risk_words;
 #[cfg(test)]
 mod role_tests;
 mod service;
 mod setup;
 mod status;
+mod trial;
 mod verdict;
 mod write;
 
 use posthouse_proto::problem::Exit;
 
-pub use alerts::results::AlertResults;
-pub use cluster::backup::{Backup, LastBackup};
+pub use cluster::backup::Backup;
 pub use cluster::formation::{FormationService, Phase};
 pub use cluster::front_link::{FrontLinkService, PushedReadiness, ReadinessWatch};
-pub use cluster::fronts::FrontReports;
 pub use cluster::handed_over::note_handed_over;
 pub use cluster::join::JoinService;
 pub use cluster::local::{ExchangePeers, Lifecycle, LocalService};
 pub use cluster::new_machine::NewMachineService;
 pub use cluster::safety::Restoration;
+pub use context::alert_results::AlertResults;
+pub use context::front_reports::FrontReports;
+pub use context::last_backup::LastBackup;
 pub use context::{Context, ContextSlot};
 pub use problem::carried;
 pub use service::AdminService;
+pub use service::console::new_console;
 pub use status::clocks::watch as watch_clocks;
 pub use status::copies::{CopyReport, watch_copies};
 pub use status::divergence::STATE_DIFFERS;

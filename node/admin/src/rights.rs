@@ -2,6 +2,7 @@
 //! gives no right, because a removed node still has the key of the cluster's CA.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use posthouse_core::pki::{PeerIdentity, PeerInfo, sha256_hex};
 use posthouse_core::rpc::peer;
@@ -15,9 +16,9 @@ use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use tonic::{Request, Status};
 
-use super::context::Context;
-use super::problem::reject;
-use super::write::Actor;
+use crate::context::Context;
+use crate::problem::{problem, reject, status};
+use crate::trial::Trial;
 
 const HELPDESK: &str = "the helpdesk retries one message, and adds one address with a note to the connectors in the \
                         setting helpdesk_connectors";
@@ -203,7 +204,33 @@ pub(super) fn authorize<T>(context: &Context, request: &Request<T>, right: Right
     Ok(actor)
 }
 
+/// Who requests a change, and from where.
+#[derive(Clone)]
+pub(crate) struct Actor {
+    pub(crate) who: String,
+    pub(crate) right: Right,
+    pub(crate) from: String,
+    /// The caller is a member that forwards an authenticated request.
+    pub(crate) is_member: bool,
+    /// SHA-256 of the public key in an administrator's certificate.
+    pub(crate) administrator_key: Option<String>,
+    /// A stored secret must be given again for a new server. It holds for browsers, and for tests of changes.
+    pub(crate) repeats_secrets: bool,
+    /// If present, changes are tried on this copy of the state and not proposed.
+    pub(crate) trial: Option<Arc<Trial>>,
+}
+
 impl Actor {
+    /// The state that the next change is made on.
+    pub(crate) fn view(&self, context: &Context) -> Arc<StateView> {
+        self.trial.as_ref().map_or_else(|| context.view(), |trial| trial.view())
+    }
+
+    /// Whether a change with these options is only tried. Then nothing beside the state may change either.
+    pub(crate) fn is_dry_run(&self, options: Option<&v1::WriteOptions>) -> bool {
+        self.trial.is_some() || options.is_some_and(|options| options.dry_run)
+    }
+
     /// Refuses a caller who may not replace this certificate.
     pub(super) fn may_import(&self, state: &ClusterState, certificate: &str) -> Result<(), Status> {
         let own = state.administrators.get(&self.who).map(|found| &found.value.certificate);
@@ -212,7 +239,7 @@ impl Actor {
             Some(own) => {
                 let cause = format!("{} may only replace certificate {own}", self.who);
                 let fix = command!("posthousectl tls import", own, "--cert FILE --key FILE").to_string();
-                Err(super::failure(Exit::NotPermitted, code::MISSING_RIGHT, "not permitted", cause, &fix))
+                Err(status(problem(Exit::NotPermitted, code::MISSING_RIGHT, "not permitted", cause, &fix)))
             }
             None => self.needs(Right::Administer),
         }

@@ -112,7 +112,7 @@ impl Site {
             let sha256 = sha256_hex(format!("PHS1-{name}").as_bytes());
             member.change(Change::PutSignIn(NewSignIn { sha256, sign_in, spends: None, password_phc: None })).await;
         }
-        let console = super::console::new(&member.context, Counts::new(), Arc::new(outbound(None)));
+        let console = super::new_console(&member.context, Counts::new(), Arc::new(outbound(None)));
         Self { member, console, channels }
     }
 

@@ -8,7 +8,7 @@ use posthouse_policy::state::{OPEN_WARNINGS_MAX, OpenWarnings};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::status::seen_disks::STOP_MAX;
+use crate::context::seen_disks::STOP_MAX;
 
 /// How long a warning must last before it is sent. Restarts and elections end sooner.
 const ALERT_AFTER: Duration = Duration::from_secs(60);

@@ -3,9 +3,9 @@
 
 mod alone;
 mod events;
+pub(crate) mod failing;
 mod formats;
-pub(crate) mod results;
-mod watch;
+pub(crate) mod watch;
 
 use std::time::Duration;
 
@@ -13,19 +13,19 @@ use posthouse_core::raft::ProposeError;
 use posthouse_policy::route::Alert;
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{Change, SealedSecret, SecretName};
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
-pub(crate) use watch::watch;
 
-use self::events::{Event, EventState};
-use self::formats::Target;
-use super::cluster::member_statuses;
-use super::peers::test_everywhere;
-use super::problem::{internal, not_committed, not_found, reject};
-use super::write::{Actor, merged_write};
-use super::{Context, convert};
+use crate::context::{Context, alert_results};
+use crate::convert;
+use crate::peers::member_status::member_statuses;
+use crate::peers::test_everywhere;
+use crate::problem::{internal, not_committed, not_found, reject};
+use crate::rights::Actor;
+use crate::write::merged_write;
+use events::{Event, EventState};
+use formats::Target;
 
 const MISSING: &str = "PH-ALERT-001";
 const INVALID: &str = "PH-ALERT-003";
@@ -75,7 +75,7 @@ pub(super) async fn list(context: &Context, with_results: bool) -> v1::ListAlert
     let members: Vec<_> =
         view.state.members.values().filter(|_| with_results).map(|found| found.value.clone()).collect();
     let answers = member_statuses(context, &members).await;
-    let last = |name| results::last(&view.state, &answers, name);
+    let last = |name| alert_results::last(&view.state, &answers, name);
     let alerts = view.state.alerts.iter().map(|(name, found)| v1::Alert {
         name: name.clone(),
         host: found.value.host.clone(),

@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep};
 
 use super::alone;
 use super::events::{Event, EventState, Pace, Seen};
-use crate::Context;
-use crate::status::quotas;
+use crate::context::Context;
+use crate::quotas;
 
 /// Requests to receivers of alerts, by result.
 const ALERTS: &str = "posthouse_alerts_total";

@@ -5,9 +5,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use posthouse_core::config::is_name;
 use posthouse_core::pki::{IdentityRole, chain_public_key, random, sha256_hex};
 use posthouse_policy::state::{Administrator, AdministratorRole, Change, ClusterState, SignInKind, Versioned};
-use posthouse_proto::TOKEN_PREFIX;
 use posthouse_proto::problem::code;
-use posthouse_proto::v1;
+use posthouse_proto::{TOKEN_PREFIX, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use time::OffsetDateTime;
 use tonic::Status;
@@ -15,7 +14,8 @@ use tonic::Status;
 use super::join::authority;
 use crate::context::Context;
 use crate::problem::{internal, not_found, reject};
-use crate::write::{Actor, write};
+use crate::rights::Actor;
+use crate::write::write;
 
 const NAME_CHARS_MAX: usize = 128;
 

@@ -13,18 +13,18 @@ use posthouse_core::pki::{
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::{AuditEvent, Change, ClusterFacts, ClusterState, Member, NewAuthority, SealedSecret};
 use posthouse_proto::problem::{Exit, code};
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::shutdown::run_blocking;
 use time::OffsetDateTime;
 use tonic::Status;
 
 use super::join::authority;
-use super::member_status;
 use crate::context::Context;
 use crate::peers::ask;
+use crate::peers::member_status::member_status;
 use crate::problem::{internal, problem, reject, status};
-use crate::write::{Actor, write};
+use crate::rights::Actor;
+use crate::write::write;
 
 /// Signs a new certificate for the key of the caller's present one.
 pub(crate) fn renew(
@@ -51,7 +51,7 @@ fn trusts_two(facts: &ClusterFacts) -> bool {
 }
 
 /// Warns of a rotation that is not finished.
-pub(super) fn warning(facts: &ClusterFacts) -> Option<Warning> {
+pub(crate) fn warning(facts: &ClusterFacts) -> Option<Warning> {
     let (rest, next) = match facts.next_ca_key {
         Some(_) => ("the new one does not sign yet", command!("posthousectl tls ca rotate")),
         None => (

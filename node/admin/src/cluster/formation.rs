@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use posthouse_core::rpc::{host_of, peer};
 use posthouse_core::telemetry::LogThrottle;
 use posthouse_policy::state::MachineKind;
-use posthouse_proto::v1::{self, formation_server::Formation};
+use posthouse_proto::v1;
+use posthouse_proto::v1::formation_server::Formation;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::join_section::JoinSection;
 use posthouse_runtime::shared_secret::{SECRETS_MAX, Secret, Side};
@@ -14,8 +15,9 @@ use posthouse_runtime::shutdown::run_blocking;
 use tonic::{Request, Response, Status};
 
 use super::join::{Pass, admit};
+use super::join_tokens;
+use crate::context::{Context, ContextSlot};
 use crate::problem::reject;
-use crate::{Context, ContextSlot};
 
 /// How far a node is, as it tells others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +43,7 @@ pub struct FormationService {
 impl FormationService {
     #[must_use]
     pub fn new(slot: ContextSlot, join: Option<JoinSection>) -> Self {
-        let process = super::hex(&posthouse_core::pki::random::<16>());
+        let process = join_tokens::hex(&posthouse_core::pki::random::<16>());
         Self { slot, join, process, phase: Arc::new(Mutex::new(Phase::Busy)), refusals: Arc::default() }
     }
 

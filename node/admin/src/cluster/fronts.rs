@@ -1,27 +1,23 @@
 //! Fronts in the Admin API: their status, draining, and rotation of their signing keys. Status reports of fronts are
 //! only kept in memory, on every node that a front is connected to.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::{Change, FrontSigningKey, MemberState, SecretName, StateView};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
-use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_runtime::clock::rfc3339;
 use tokio::time::Instant;
 use tonic::Status;
 
 use crate::context::Context;
+use crate::context::front_reports::FrontReports;
 use crate::peers::await_revision;
 use crate::problem::{internal, not_found, problem, reject, status as failed};
-use crate::write::{Actor, write};
+use crate::rights::Actor;
+use crate::write::write;
 
-/// Age at which a report is ignored. Fronts report a change within half a second, and otherwise every 1.5 s.
-const REPORT_VALID: Duration = Duration::from_secs(5);
-/// More fronts than a cluster has; further reports are ignored.
-const FRONTS_MAX: usize = 256;
 /// Time limit for all nodes to apply a new key.
 const PUBLISH_TIMEOUT_MS: u64 = 10_000;
 /// Time limit for a front to sign with a new key.
@@ -30,82 +26,6 @@ const SIGN_TIMEOUT: Duration = Duration::from_secs(10);
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long headers signed with the old key may still arrive: one connect and one write.
 const IN_FLIGHT: Duration = Duration::from_secs(2);
-
-/// The latest report of each front. Clones share them.
-#[derive(Clone)]
-pub struct FrontReports {
-    said: Arc<Mutex<BTreeMap<String, Report>>>,
-    /// Fronts that connect from an address that the cluster does not accept, with the reason.
-    shut_out: Arc<Mutex<BTreeMap<String, String>>>,
-    listens_since: Instant,
-}
-
-impl Default for FrontReports {
-    fn default() -> Self {
-        Self { said: Arc::default(), shut_out: Arc::default(), listens_since: Instant::now() }
-    }
-}
-
-struct Report {
-    said: v1::FrontReport,
-    at: Instant,
-    at_ms: i64,
-}
-
-impl FrontReports {
-    pub(crate) fn keep(&self, front: &str, said: v1::FrontReport) {
-        let mut reports = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        if reports.len() >= FRONTS_MAX {
-            // Fronts that come and go under new names must not make the present ones look silent.
-            reports.retain(|_, report| report.at.elapsed() < REPORT_VALID);
-        }
-        if reports.len() < FRONTS_MAX || reports.contains_key(front) {
-            reports.insert(front.to_owned(), Report { said, at: Instant::now(), at_ms: now_ms() });
-        }
-    }
-
-    /// Tells the other members when each front last reported here.
-    pub fn add_to(&self, facts: &mut v1::MailFacts) {
-        let reports = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        let heard = reports
-            .iter()
-            .map(|(name, report)| v1::HeardFront { name: name.clone(), secs_ago: report.at.elapsed().as_secs() });
-        (facts.heard_fronts, facts.listens_secs) = (heard.collect(), self.listens_since.elapsed().as_secs());
-    }
-
-    /// The id of the key that a front reports to sign with.
-    pub(super) fn signs_with(&self, front: &str) -> Option<String> {
-        self.of(front).map(|(report, _)| report.signing_key_id)
-    }
-
-    /// Whether every front that reports has taken the node out of rotation.
-    pub(crate) fn all_avoid(&self, node: &str) -> bool {
-        let reports = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut recent = reports.values().filter(|report| report.at.elapsed() < REPORT_VALID).peekable();
-        recent.peek().is_some()
-            && recent.all(|report| report.said.backends.iter().all(|backend| backend.node != node || !backend.eligible))
-    }
-
-    /// Records why a front's source address is not trusted; `None` if it is trusted or the front is gone.
-    pub(super) fn shut_out(&self, front: &str, why: Option<String>) {
-        let mut shut_out = self.shut_out.lock().unwrap_or_else(PoisonError::into_inner);
-        match why {
-            Some(why) => drop(shut_out.insert(front.to_owned(), why)),
-            None => drop(shut_out.remove(front)),
-        }
-    }
-
-    fn why_shut_out(&self, front: &str) -> String {
-        self.shut_out.lock().unwrap_or_else(PoisonError::into_inner).get(front).cloned().unwrap_or_default()
-    }
-
-    /// A front's report and its time, unless it is too old.
-    fn of(&self, front: &str) -> Option<(v1::FrontReport, i64)> {
-        let reports = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        let report = reports.get(front)?;
-        (report.at.elapsed() < REPORT_VALID).then(|| (report.said.clone(), report.at_ms))
-    }
-}
 
 /// All joined fronts, with their latest reports.
 pub(crate) fn list(view: &StateView, reports: &FrontReports) -> Vec<v1::Front> {
@@ -142,7 +62,7 @@ pub(crate) fn virtual_addresses(view: &StateView, fronts: &[v1::Front]) -> Vec<v
 }
 
 /// Warns of virtual addresses that several machines hold. One that no machine holds is a mail risk.
-pub(super) fn address_warnings(addresses: &[v1::VirtualAddress]) -> Vec<Warning> {
+pub(crate) fn address_warnings(addresses: &[v1::VirtualAddress]) -> Vec<Warning> {
     let warning = |found: &v1::VirtualAddress| match found.fronts.as_slice() {
         [] | [_] => None,
         several => {

@@ -11,12 +11,13 @@ use posthouse_proto::v1;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::obstacles::Findings;
 use super::safety::inquire;
-use super::{can_vote, member_status};
 use crate::context::Context;
+use crate::peers::member_status::{can_vote, member_status};
 use crate::problem::{not_found, problem, reject, status};
-use crate::status::obstacles::Findings;
-use crate::write::{Actor, write};
+use crate::rights::Actor;
+use crate::write::write;
 
 /// After a change of copies, the members need a moment to compare and check their records.
 const SETTLING_MAX: Duration = Duration::from_secs(3);

@@ -19,6 +19,7 @@ use posthouse_runtime::shutdown::run_blocking;
 use tonic::{Request, Response, Status};
 
 use crate::context::ContextSlot;
+use crate::peers::member_status;
 use crate::problem::{internal, reject};
 
 /// Allows for one lost SYN.
@@ -49,7 +50,8 @@ impl NewMachine for NewMachineService {
             .map_err(|cause| reject("PH-JOIN-001", "the join token was refused", cause))?;
 
         let members: Vec<Member> = view.state.members.values().map(|found| found.value.clone()).collect();
-        let (statuses, closed_ports) = tokio::join!(super::member_statuses(context, &members), closed_ports(&request));
+        let (statuses, closed_ports) =
+            tokio::join!(member_status::member_statuses(context, &members), closed_ports(&request));
         let nodes = members.into_iter().zip(statuses).map(|(member, status)| v1::SurveyedNode {
             name: member.name,
             address: member.rpc_address,

@@ -12,11 +12,11 @@ use posthouse_runtime::clock::now_ms;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::member_statuses;
+use super::obstacles::Findings;
 use crate::context::Context;
+use crate::peers::member_status::member_statuses;
 use crate::peers::others;
 use crate::problem::{not_found, reject};
-use crate::status::obstacles::Findings;
 
 /// Time between two rounds of questions of a node that stops.
 const COPIES_INTERVAL: Duration = Duration::from_millis(200);

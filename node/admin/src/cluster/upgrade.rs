@@ -7,10 +7,10 @@ use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use tonic::Status;
 
-use crate::cluster;
 use crate::context::Context;
 use crate::problem::{problem, reject, status};
-use crate::write::{Actor, write};
+use crate::rights::Actor;
+use crate::write::write;
 
 /// The warning of `status` while an upgrade is not finished.
 pub(crate) fn warning(level: u32, members: &[v1::Member]) -> Option<Warning> {
@@ -30,11 +30,11 @@ pub(crate) fn warning(level: u32, members: &[v1::Member]) -> Option<Warning> {
 pub(crate) async fn finish(
     context: &Context,
     actor: &Actor,
+    members: &[v1::Member],
     request: v1::FinishUpgradeRequest,
 ) -> Result<v1::FinishUpgradeReply, Status> {
     let v1::FinishUpgradeRequest { force, options } = request;
     let before = context.view().state.level();
-    let members = cluster::status(context).await.members;
     let silent: Vec<&str> =
         members.iter().filter(|member| !member.reachable).map(|member| member.name.as_str()).collect();
     if !silent.is_empty() {

@@ -7,9 +7,10 @@ use posthouse_policy::state::{Change, StateView};
 use posthouse_proto::v1;
 use tonic::Status;
 
-use crate::Context;
+use crate::context::Context;
 use crate::problem::reject;
-use crate::write::{Actor, write};
+use crate::rights::Actor;
+use crate::write::write;
 
 const INVALID: &str = "PH-ALIAS-002";
 /// Addresses in one answer.

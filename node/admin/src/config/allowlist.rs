@@ -2,39 +2,28 @@
 //! million entries.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use posthouse_policy::advice::Warning;
-use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange, guard_counts};
+use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
 use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, NEVER_MS, StateView, lint};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::turns::in_place;
-use posthouse_smtp::mail::is_internal;
-use posthouse_storage::journal::Kind;
 use tonic::Status;
 
-use crate::cluster::shared_addresses;
 use crate::context::Context;
 use crate::convert;
-use crate::peers::hurried;
-use crate::problem::{not_found, reject};
-use crate::records::devices;
-use crate::write::{Actor, write};
+use crate::input::check_connector;
+use crate::peers::shared_addresses::shared_addresses;
+use crate::problem::reject;
+use crate::rights::Actor;
+use crate::write::write;
 
 /// Connectors that lose clients, in the warnings of one change.
 const MOVED_SHOWN: usize = 10;
 /// Entries per page: about two megabytes.
 const PAGE_MAX: usize = 10_000;
-
-/// Refuses an unknown connector name; an empty name means all connectors.
-pub(crate) fn check_connector(view: &StateView, name: &str) -> Result<(), Status> {
-    if name.is_empty() || view.state.connectors.contains_key(name) {
-        return Ok(());
-    }
-    Err(not_found(code::CONNECTOR_NOT_FOUND, "connector", name))
-}
 
 /// Adds entries, each with its owner and end date.
 pub(crate) async fn add(
@@ -49,23 +38,6 @@ pub(crate) async fn add(
     warnings.extend(moved(&view.state, &request.connector, &entries).iter().map(Warning::remark));
     let change = Change::AddAllowlistEntries { connector: request.connector, entries };
     write(context, actor, request.options, change, warnings).await
-}
-
-/// Warns if a request lets one public address relay that no node has seen: it may be a typing error, or a stranger's.
-pub(crate) async fn unseen_address(context: &Context, request: &v1::AddAllowlistEntriesRequest) -> Option<String> {
-    let ([one], view) = (request.ranges.as_slice(), context.view()) else { return None };
-    let range = *convert::ranges(std::slice::from_ref(one)).ok()?.0.first()?;
-    let relays = view.state.connectors.get(&request.connector)?.value.relays_anonymously();
-    let is_listed = view.state.allowlist.get(&request.connector).is_some_and(|entries| entries.contains_key(&range));
-    if !relays || is_listed || range.first() != range.last() || is_internal(range.first()) {
-        return None;
-    }
-    // A warning must not keep the change waiting for a silent node.
-    let (seen, scope) = hurried(devices::read(context, Some(range), false, &[Kind::DEVICE], 0)).await;
-    let nodes = if scope.unreachable.is_empty() { "no node" } else { "no node that answers" };
-    seen.is_empty().then(|| {
-        format!("{range} is a public address, and {nodes} has seen it; check that it belongs to your organization")
-    })
 }
 
 /// The entries of a request, and warnings about how they are written.
@@ -88,15 +60,6 @@ pub(super) fn requested(
         }
     }
     Ok((entries, warnings))
-}
-
-/// What the open-relay guard counts in a `state` that has the new `entries`, for their family of addresses.
-pub(crate) fn guard_count(state: &ClusterState, connector: &str, entries: &[AllowlistEntry]) -> Option<v1::GuardCount> {
-    state.connectors.get(connector).filter(|found| found.value.relays_anonymously())?;
-    let ranges: Vec<RemoteIpRange> = state.ranges_of(connector).map(|entry| entry.range).collect();
-    let (count, unit) = guard_counts(&ranges)[usize::from(entries.first()?.range.first().is_ipv6())];
-    let (addresses, addresses_max) = (u64::try_from(count).unwrap_or(u64::MAX), state.settings.relay_addresses_max);
-    Some(v1::GuardCount { addresses, addresses_max, unit: unit.to_owned() })
 }
 
 /// The connectors that new ranges take clients from: those with the closest range around one. The ranges for all other
@@ -205,18 +168,6 @@ pub(crate) async fn remove(
     let (ranges, warnings) = convert::ranges(&request.ranges)?;
     let change = Change::RemoveAllowlistEntries { connector: request.connector, ranges };
     write(context, actor, request.options, change, warnings).await
-}
-
-/// As [`list`], with usage if the request asks for it.
-pub(crate) async fn list_with_usage(
-    context: &Arc<Context>,
-    request: &v1::ListAllowlistEntriesRequest,
-) -> Result<v1::ListAllowlistEntriesReply, Status> {
-    let mut reply = list(&context.view(), request)?;
-    if request.with_usage {
-        reply.usage = Some(crate::records::usage::of_entries(context, &mut reply.entries, &request.without).await?);
-    }
-    Ok(reply)
 }
 
 /// One page of entries, by connector and range.

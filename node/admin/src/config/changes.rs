@@ -7,13 +7,19 @@ use std::sync::Arc;
 use posthouse_client::advice;
 use posthouse_policy::state::{Change, ChangePart, ClusterState, StateView, Task};
 use posthouse_proto::problem::code;
-use posthouse_proto::v1::{self, configuration_change::Change as Requested};
+use posthouse_proto::v1;
+use posthouse_proto::v1::configuration_change::Change as Requested;
 use tonic::{Code, Status};
 
 use super::shared_revision::SharedRevision;
+use super::{address_maps, allowlist, connector, credential, directory, domain, restore, route, settings, tls};
+use crate::alerts;
 use crate::context::Context;
 use crate::problem::{carried, invalid, reject};
-use crate::write::{Actor, MERGE_ATTEMPTS, MERGE_PAUSE, Trial, catch_up, write};
+use crate::rights::Actor;
+use crate::trial::Trial;
+use crate::write::catch_up::catch_up;
+use crate::write::{MERGE_ATTEMPTS, MERGE_PAUSE, write, write_by_name};
 
 /// Changes of one revision. No other change of the cluster is applied meanwhile.
 const ATOMIC_CHANGES_MAX: usize = 500;
@@ -55,7 +61,7 @@ pub(crate) async fn change(
         let shared = if results.len() < alone_until { None } else { SharedRevision::gather(context, &actor, rest) };
         let (count, written) = match shared {
             Some(shared) => (shared.len(), shared.write(context, &actor).await),
-            None => (1, super::dispatch(context, &actor, next.change.clone()).await),
+            None => (1, dispatch(context, &actor, next.change.clone()).await),
         };
         match written {
             Ok(write) => {
@@ -147,7 +153,7 @@ async fn try_all(
     let mut waiting: VecDeque<_> = changes.into_iter().map(|one| (one.change, false)).collect();
     let (mut warnings, mut about_state) = (Vec::new(), BTreeSet::new());
     while let Some((change, was_refused)) = waiting.pop_front() {
-        match super::dispatch(context, trying, change.clone()).await {
+        match dispatch(context, trying, change.clone()).await {
             Ok(write) if write.warnings.is_empty() => {}
             Ok(write) => {
                 about_state.extend(lasting_warnings(&trying.view(context).state));
@@ -167,4 +173,34 @@ async fn try_all(
 fn lasting_warnings(state: &ClusterState) -> BTreeSet<String> {
     let all = state.route_warnings().into_iter().chain(state.missing_certificates()).chain(state.unencrypted_logins());
     all.map(|warning| warning.to_string()).collect()
+}
+
+/// Passes one change of a configuration file to the module of its kind.
+async fn dispatch(context: &Arc<Context>, actor: &Actor, change: Option<Requested>) -> Result<v1::WriteReply, Status> {
+    let delete = |request, change| write_by_name(context, actor, request, change);
+    match change {
+        Some(Requested::PutConnector(request)) => connector::put(context, actor, request).await,
+        Some(Requested::DeleteConnector(request)) => delete(request, |name| Change::DeleteConnector { name }).await,
+        Some(Requested::AddAllowlistEntries(request)) => allowlist::add(context, actor, request, None).await,
+        Some(Requested::RemoveAllowlistEntries(request)) => allowlist::remove(context, actor, request).await,
+        Some(Requested::PutDomain(request)) => domain::put(context, actor, request).await,
+        Some(Requested::DeleteDomain(request)) => domain::delete(context, actor, request).await,
+        Some(Requested::PutRoute(request)) => route::put(context, actor, request).await,
+        Some(Requested::DeleteRoute(request)) => delete(request, |name| Change::DeleteRoute { name }).await,
+        Some(Requested::PutCredential(request)) => {
+            credential::put(context, actor, request).await.map(|reply| reply.write.unwrap_or_default())
+        }
+        Some(Requested::DeleteCredential(request)) => delete(request, credential::deletion).await,
+        Some(Requested::ImportCertificate(request)) => tls::import(context, actor, request).await,
+        Some(Requested::DeleteCertificate(request)) => delete(request, |name| Change::DeleteCertificate { name }).await,
+        Some(Requested::PutClientAuthorities(request)) => tls::put_client_authorities(context, actor, request).await,
+        Some(Requested::SetSettings(request)) => settings::set(context, actor, request, Vec::new()).await,
+        Some(Requested::PutAddressRules(request)) => address_maps::put(context, actor, request).await,
+        Some(Requested::PutAlert(request)) => alerts::put(context, actor, request).await,
+        Some(Requested::DeleteAlert(request)) => delete(request, |name| Change::DeleteAlert { name }).await,
+        Some(Requested::PutDirectory(request)) => directory::put(context, actor, request).await,
+        Some(Requested::DeleteDirectory(request)) => delete(request, |name| Change::DeleteDirectory { name }).await,
+        Some(Requested::RestoreObject(request)) => restore::restore(context, actor, request).await,
+        None => Err(reject(code::INTERNAL, "the change is not known here", "posthousectl is newer than this node")),
+    }
 }

@@ -1,7 +1,5 @@
 //! Receive connectors in the Admin API: create, change and list.
 
-use std::sync::Arc;
-
 use posthouse_policy::advice::Warning;
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::state::{Change, ClusterState};
@@ -11,7 +9,8 @@ use tonic::Status;
 use super::connector_fields;
 use crate::context::Context;
 use crate::convert;
-use crate::write::{Actor, merged_write};
+use crate::rights::Actor;
+use crate::write::merged_write;
 
 /// Creates a connector, or changes the parameters that the request names.
 pub(crate) async fn put(
@@ -51,16 +50,4 @@ fn name_of_client(context: &Context, fqdn: &str) -> Option<String> {
     Some(format!(
         "{client} calls itself {fqdn} too; a mail server then refuses to relay here: \"mail loops back to myself\""
     ))
-}
-
-/// Lists the connectors, with usage if the request asks for it.
-pub(crate) async fn list(context: &Arc<Context>, request: &v1::ListRequest) -> v1::ListConnectorsReply {
-    let view = context.view();
-    let connectors = view.state.connectors.values().map(|found| connector_fields::connector_out(&view, found));
-    let mut connectors: Vec<v1::Connector> = connectors.collect();
-    let usage = match request.with_usage {
-        true => Some(crate::records::usage::of_connectors(context, &mut connectors).await),
-        false => None,
-    };
-    v1::ListConnectorsReply { connectors, revision: view.revision, usage }
 }

@@ -29,7 +29,7 @@ pub(super) fn merge_connector(
 }
 
 /// A connector with every parameter present.
-pub(super) fn connector_out(view: &StateView, found: &Versioned<std::sync::Arc<ReceiveConnector>>) -> v1::Connector {
+pub(crate) fn connector_out(view: &StateView, found: &Versioned<std::sync::Arc<ReceiveConnector>>) -> v1::Connector {
     let connector = &found.value;
     let anonymous = effective_rights(connector, Principal::Anonymous);
     let authenticated = effective_rights(connector, Principal::Authenticated);

@@ -21,7 +21,8 @@ use super::{directory, password_advice};
 use crate::context::Context;
 use crate::convert;
 use crate::problem::{carried, invalid, reject, status};
-use crate::write::{Actor, merged_write, write};
+use crate::rights::Actor;
+use crate::write::{merged_write, write};
 
 /// How long the old password works during a rotation, unless the request says otherwise. A week leaves time to update
 /// every device, and no second command is needed.
@@ -316,19 +317,6 @@ pub(crate) async fn test(
         old_password: Some(id) != newest,
         ..Default::default()
     })
-}
-
-/// Lists the logins, with usage if the request asks for it.
-pub(crate) async fn list(context: &Arc<Context>, request: &v1::ListRequest) -> v1::ListCredentialsReply {
-    let view = context.view();
-    let now_ms = now_ms();
-    let credentials = view.state.credentials.values().map(|found| convert::credential_out(found, now_ms));
-    let mut credentials: Vec<v1::Credential> = credentials.collect();
-    let usage = match request.with_usage {
-        true => Some(crate::records::usage::of_credentials(context, &mut credentials).await),
-        false => None,
-    };
-    v1::ListCredentialsReply { credentials, revision: view.revision, usage }
 }
 
 pub(crate) fn deletion(user: String) -> Change {

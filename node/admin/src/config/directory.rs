@@ -9,15 +9,16 @@ use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::credential::{Credential, Directory};
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{Change, ClusterState, SecretName, StateView};
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
 
+use crate::context::Context;
+use crate::convert;
 use crate::peers::test_everywhere;
 use crate::problem::{internal, not_committed, not_found, reject};
-use crate::write::{Actor, merged_write, write};
-use crate::{Context, convert};
+use crate::rights::Actor;
+use crate::write::{merged_write, write};
 
 const INVALID: &str = "PH-DIR-003";
 pub(crate) const AWAY: &str = "PH-DIR-005";

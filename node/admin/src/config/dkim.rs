@@ -6,8 +6,7 @@ use std::sync::Arc;
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::state::{Change, ClusterState, DkimDomain, DkimKey, SecretName, Versioned};
 use posthouse_proto::problem::code;
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_smtp::mail::dkim_import::DkimImportError;
@@ -20,7 +19,8 @@ use crate::context::Context;
 use crate::convert::bare;
 use crate::peers::ask;
 use crate::problem::{internal, invalid, not_found, reject};
-use crate::write::{Actor, merged_write, write};
+use crate::rights::Actor;
+use crate::write::{merged_write, write};
 
 fn algorithm(word: &str) -> Result<DkimAlgorithm, Status> {
     let unknown =

@@ -4,10 +4,11 @@ use posthouse_policy::state::{Change, StateView};
 use posthouse_proto::v1;
 use tonic::Status;
 
-use super::public_suffix::refuse_registry;
 use crate::context::Context;
 use crate::convert;
-use crate::write::{Actor, merged_write, write};
+use crate::rights::Actor;
+use crate::write::public_suffix::refuse_registry;
+use crate::write::{merged_write, write};
 
 /// Adds an accepted domain, or changes its type.
 pub(crate) async fn put(

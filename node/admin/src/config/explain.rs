@@ -7,10 +7,9 @@ use std::sync::Arc;
 use posthouse_client::advice::remedy_out;
 use posthouse_core::counts::Quotas;
 use posthouse_policy::advice::{Remedy, command};
-use posthouse_policy::connector::OverQuota;
 use posthouse_policy::connector::{
-    AllowlistRange, ConnectorTable, CredentialFacts, Explanation, Query, Reason, ReceiveConnector, RemoteIpRange,
-    Right, SMTP_PORT, Step, StepKind, addressee, explain, sender_of,
+    AllowlistRange, ConnectorTable, CredentialFacts, Explanation, OverQuota, Query, Reason, ReceiveConnector,
+    RemoteIpRange, Right, SMTP_PORT, Step, StepKind, addressee, explain, sender_of,
 };
 use posthouse_policy::credential::{Account, Credential, Proof};
 use posthouse_policy::limits::QuotaAccount;
@@ -22,7 +21,8 @@ use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{ForwardPath, Mailbox, Reply, reply};
 use tonic::Status;
 
-use super::explain_session::{Said, Sessions};
+use crate::config::explain_session::{Said, Sessions};
+use crate::input;
 use crate::problem::{not_found, reject};
 
 /// Specific local addresses that one answer names.
@@ -261,7 +261,7 @@ pub(crate) fn explain_ip(
 /// The view in which `connector` has `source` as a range, if one is named. Its table has only the ranges that contain
 /// the address, because a whole one takes long to build.
 fn with_address(view: &StateView, connector: &str, source: IpAddr) -> Result<Option<StateView>, Status> {
-    super::allowlist::check_connector(view, connector)?;
+    input::check_connector(view, connector)?;
     let Some(own) = source.to_string().parse::<RemoteIpRange>().ok().filter(|_| !connector.is_empty()) else {
         return Ok(None);
     };

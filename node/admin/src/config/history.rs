@@ -3,25 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use posthouse_policy::setting::Record;
-use posthouse_policy::state::{Change, ClusterState, ObjectKey, Settings, StateView, object_named};
+use posthouse_policy::state::{Change, ClusterState, ObjectKey, StateView, object_named};
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::rfc3339;
-use serde_json::Value;
 use tonic::Status;
 
 use crate::context::Context;
 use crate::problem::{problem, status};
-use crate::rights::Right;
-use crate::write::{Actor, Trial, write};
+use crate::rights::{Actor, Right};
+use crate::trial::Trial;
+use crate::write::differences::{difference, fields};
+use crate::write::write;
 
 /// Audit records per answer, unless the request says otherwise.
 const RECORDS_DEFAULT: usize = 100;
 /// Objects listed with one record.
 const OBJECTS_SHOWN: usize = 20;
-/// Objects in the answer to a dry run.
-const DIFFERENCES_SHOWN: usize = 50;
 
 /// The newest audit records, or those of one object.
 pub(crate) fn list(state: &ClusterState, request: &v1::ListAuditRequest) -> v1::ListAuditReply {
@@ -141,16 +139,6 @@ pub(crate) fn diff(view: &StateView, request: &v1::HistoryDiffRequest) -> Result
     Ok(v1::HistoryDiffReply { objects: objects.collect(), from: request.from, to })
 }
 
-/// What a change of these objects makes of the state `before`, and whether that is only the first part.
-pub(crate) fn differences(
-    before: &ClusterState,
-    after: &ClusterState,
-    keys: &[ObjectKey],
-) -> (Vec<v1::ObjectDiff>, bool) {
-    let mut found = keys.iter().filter_map(|key| difference(key, before.object_json(key), after.object_json(key)));
-    (found.by_ref().take(DIFFERENCES_SHOWN).collect(), found.next().is_some())
-}
-
 /// When the leniencies of a connector were switched on, as far as the history reaches.
 pub(crate) fn leniencies_switched_on(state: &ClusterState, connector: &str) -> Vec<v1::LeniencySwitch> {
     let key = ObjectKey::Connector(connector.to_owned());
@@ -176,57 +164,6 @@ pub(crate) fn leniencies_switched_on(state: &ClusterState, connector: &str) -> V
     found
 }
 
-/// The fields that differ between two stored versions of an object; `None` if there are none.
-fn difference(key: &ObjectKey, before: Option<String>, after: Option<String>) -> Option<v1::ObjectDiff> {
-    let change = match (&before, &after) {
-        _ if before == after => return None,
-        (None, _) => "created",
-        (_, None) => "deleted",
-        _ => "changed",
-    };
-    let (before, after) = (fields(key, before), fields(key, after));
-    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-    let fields = names.into_iter().filter(|name| before.get(*name) != after.get(*name)).map(|name| v1::FieldDiff {
-        field: name.clone(),
-        before: shown(name, before.get(name)),
-        after: shown(name, after.get(name)),
-    });
-    let fields: Vec<_> = fields.collect();
-    // The same values, stored differently by an older version.
-    if change == "changed" && fields.is_empty() {
-        return None;
-    }
-    Some(v1::ObjectDiff { object: key.to_string(), change: change.to_owned(), fields })
-}
-
-fn fields(key: &ObjectKey, json: Option<String>) -> BTreeMap<String, Value> {
-    if *key == ObjectKey::Settings {
-        return json.and_then(|json| serde_json::from_str(&json).ok()).as_ref().map(setting_fields).unwrap_or_default();
-    }
-    match json.map(|json| serde_json::from_str(&json)) {
-        Some(Ok(Value::Object(fields))) => fields.into_iter().collect(),
-        _ => BTreeMap::new(),
-    }
-}
-
-/// The settings as administrators type them, and those without a key.
-fn setting_fields(settings: &Settings) -> BTreeMap<String, Value> {
-    let keys = Settings::fields().iter().map(|key| (key.name.to_owned(), Value::String(key.value(settings))));
-    let authorities = ("client_ca_pem".to_owned(), Value::String(settings.client_ca_pem.clone()));
-    keys.chain([authorities]).collect()
-}
-
-/// A value as text. Encrypted and hashed values are hidden too.
-fn shown(name: &str, value: Option<&Value>) -> String {
-    let hidden = ["sealed", "secret", "password"].iter().any(|word| name.contains(word));
-    match value {
-        None | Some(Value::Null) => String::new(),
-        Some(_) if hidden => "<hidden>".to_owned(),
-        Some(Value::String(text)) => text.clone(),
-        Some(other) => other.to_string(),
-    }
-}
-
 pub(crate) async fn rollback(
     context: &Context,
     actor: &Actor,
@@ -243,7 +180,8 @@ mod tests {
     use std::sync::Arc;
 
     use posthouse_policy::connector::{Leniency, ReceiveConnector};
-    use posthouse_policy::state::{AuditRecord, HistoryRecord, Versioned};
+    use posthouse_policy::setting::Record;
+    use posthouse_policy::state::{AuditRecord, HistoryRecord, Settings, Versioned};
 
     use super::*;
 

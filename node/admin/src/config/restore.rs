@@ -7,11 +7,12 @@ use posthouse_policy::state::{Change, ClusterState, ObjectKey, Settings};
 use posthouse_proto::v1;
 use tonic::Status;
 
-use super::public_suffix::refuse_registry;
 use crate::context::Context;
 use crate::convert;
 use crate::problem::reject;
-use crate::write::{Actor, write};
+use crate::rights::Actor;
+use crate::write::public_suffix::refuse_registry;
+use crate::write::write;
 
 const NOT_RESTORED: &str = "PH-BACKUP-003";
 

@@ -9,12 +9,13 @@ use posthouse_policy::state::{Change, StateView, Versioned};
 use posthouse_proto::v1;
 use tonic::Status;
 
-use super::route_login::{Secrets, login};
+use crate::config::route_host::ROUTE;
+use crate::config::route_login::{Secrets, login};
 use crate::context::Context;
 use crate::convert::{bad, merge_settings};
-use crate::write::{Actor, merged_write};
+use crate::rights::Actor;
+use crate::write::merged_write;
 
-pub(super) const ROUTE: &str = "PH-ROUTE-003";
 /// Ports on which servers greet before TLS.
 const STARTTLS_PORTS: [u16; 3] = [25, 587, 2587];
 

@@ -11,7 +11,6 @@ use posthouse_smtp::mail::Domain;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::route::ROUTE;
 use crate::convert::{bad, strings};
 use crate::problem::invalid;
 
@@ -54,3 +53,5 @@ async fn find(dns: &Dns, domain: &Domain, guess: Option<&SmartHost>) -> Result<S
     let guess = guess.ok_or(DnsFailure::NoData)?;
     dns.addresses(&guess.host).await.map(|_| guess.clone())
 }
+
+pub(crate) const ROUTE: &str = "PH-ROUTE-003";

@@ -9,7 +9,7 @@ use posthouse_proto::v1;
 use tonic::Status;
 
 use super::https_proxy::WITH_LOGIN;
-use super::route::ROUTE;
+use super::route_host::ROUTE;
 use crate::context::Context;
 use crate::convert::bad;
 use crate::problem::{internal, invalid};

@@ -5,10 +5,11 @@ use posthouse_policy::state::Change;
 use posthouse_proto::v1;
 use tonic::Status;
 
-use crate::console::oidc_settings;
+use super::oidc_settings;
 use crate::context::Context;
 use crate::convert;
-use crate::write::{Actor, write};
+use crate::rights::Actor;
+use crate::write::write;
 
 /// Changes all settings of the request, or none.
 pub(crate) async fn set(

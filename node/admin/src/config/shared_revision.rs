@@ -9,13 +9,15 @@ use posthouse_policy::state::{
     CONNECTORS_OF_CHANGE_MAX, Change, ChangePart, ClusterState, Entries, HISTORY_OBJECTS_PER_CHANGE_MAX, Reach,
     StateView,
 };
-use posthouse_proto::v1::{self, configuration_change::Change as Requested};
+use posthouse_proto::v1;
+use posthouse_proto::v1::configuration_change::Change as Requested;
 use tonic::Status;
 
 use super::{allowlist, connector};
 use crate::context::Context;
 use crate::convert;
-use crate::write::{Actor, write};
+use crate::rights::Actor;
+use crate::write::write;
 
 /// Changes that are made together or not at all.
 #[derive(Default)]

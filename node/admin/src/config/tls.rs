@@ -11,20 +11,19 @@ use posthouse_core::tls::{certified_key, client_authorities, issue_certificate};
 use posthouse_policy::advice::Warning;
 use posthouse_policy::state::{Certificate, CertificateName, Change, ClusterState, SecretName, StateView, Versioned};
 use posthouse_proto::problem::code;
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
 use time::OffsetDateTime;
 use tonic::Status;
 
+use super::address_names::import_warnings;
 use crate::cluster::join::authority;
 use crate::context::Context;
 use crate::peers::ask;
 use crate::problem::{internal, invalid, not_found, reject};
-use crate::rights::Right;
-use crate::status::address_names::import_warnings;
-use crate::write::{Actor, write};
+use crate::rights::{Actor, Right};
+use crate::write::write;
 
 /// Largest PEM input; no chain or bundle is as long.
 const PEM_OCTETS_MAX: usize = 256 * 1024;

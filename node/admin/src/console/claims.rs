@@ -6,9 +6,6 @@ use serde_json::Value;
 
 /// The claims that name a person, the best first. AD FS has only `upn` and `unique_name`.
 const NAMES: [&str; 4] = ["preferred_username", "email", "upn", "unique_name"];
-/// Claims whose values people can choose at some providers.
-pub(super) const CHOSEN: [&str; 8] =
-    ["preferred_username", "email", "name", "nickname", "given_name", "family_name", "phone_number", "website"];
 const NAME_CHARS_MAX: usize = 100;
 
 /// The claims of the ID token, and then those of the userinfo endpoint.

@@ -14,8 +14,8 @@ use tonic::Status;
 use crate::cluster::administrators;
 use crate::context::Context;
 use crate::problem::{invalid, not_committed, not_found, reject};
-use crate::rights::Right;
-use crate::write::{Actor, write};
+use crate::rights::{Actor, Right};
+use crate::write::write;
 
 const MINUTE_MS: i64 = 60_000;
 /// The feature level that has sign-ins.

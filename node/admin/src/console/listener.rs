@@ -24,8 +24,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
+use crate::config::address_names::is_for_host;
 use crate::context::Context;
-use crate::status::address_names::is_for_host;
 
 /// Connections at once. A browser opens up to six.
 const CONNECTIONS_MAX: usize = 256;

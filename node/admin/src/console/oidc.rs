@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::claims::Claims;
 use super::id_token::{Expected, verify};
-use super::oidc_settings::missing;
+use crate::config::oidc_settings::missing;
 
 /// Where the provider sends the browser back to.
 const RETURN_PATH: &str = "/sign-in/oidc/return";

@@ -11,7 +11,8 @@ use posthouse_outbound::Outbound;
 use posthouse_policy::credential::{hash, verify_any};
 use posthouse_policy::state::{Administrator, Change, ClusterState, NewSignIn, SignInKind, Versioned};
 use posthouse_proto::problem::Exit;
-use posthouse_proto::v1::{self, visitors_server::Visitors};
+use posthouse_proto::v1;
+use posthouse_proto::v1::visitors_server::Visitors;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -19,14 +20,14 @@ use tonic::{Request, Response, Status};
 
 use super::links::new_sign_in;
 use super::oidc::{Person, Provider, has_begun};
-use super::oidc_settings::missing;
 use crate::cluster::administrators::check_name;
+use crate::config::oidc_settings::missing;
 use crate::context::Context;
 use crate::peers::await_revision;
 use crate::problem::{carried, problem, reject, status};
 use crate::records::audit;
-use crate::rights::{Right, bearer, signed_in};
-use crate::write::{Actor, write};
+use crate::rights::{Actor, Right, bearer, signed_in};
+use crate::write::write;
 
 /// As for the passphrase of a backup.
 const PASSWORD_CHARS_MIN: usize = 12;
@@ -35,7 +36,7 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it waits for the other nodes, which the next request may reach.
 const NODES_TIMEOUT_MS: u64 = 1000;
 
-pub(super) struct VisitorsService {
+pub(crate) struct VisitorsService {
     context: Arc<Context>,
     counts: Counts,
     provider: Provider,
@@ -54,7 +55,7 @@ struct Proof {
 }
 
 impl VisitorsService {
-    pub(super) fn new(context: Arc<Context>, counts: Counts, outbound: Arc<Outbound>) -> Self {
+    pub(crate) fn new(context: Arc<Context>, counts: Counts, outbound: Arc<Outbound>) -> Self {
         Self { context, counts, provider: Provider::new(outbound), hashing: Arc::new(Semaphore::new(1)) }
     }
 

@@ -5,25 +5,19 @@ use std::time::Duration;
 
 use posthouse_core::directory::AccountRefusal;
 use posthouse_policy::credential::Credential;
-use posthouse_proto::problem::code;
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
 
 use crate::config::directory;
 use crate::config::explain::explain_ip;
 use crate::context::Context;
+use crate::input::known_route;
 use crate::peers::{ask, ask_within};
-use crate::problem::{not_found, reject};
+use crate::problem::reject;
 
 /// Wait for the other nodes when a device is explained. Usually they know nothing more.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(1);
-
-pub(crate) fn known_route(context: &Context, route: &str) -> Result<(), Status> {
-    let is_known = context.view().state.routes.contains_key(route);
-    if is_known { Ok(()) } else { Err(not_found(code::ROUTE_NOT_FOUND, "route", route)) }
-}
 
 /// The refusals of all nodes, or those of one route.
 pub(crate) async fn list(

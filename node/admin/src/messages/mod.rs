@@ -6,6 +6,7 @@ pub(super) mod queue;
 pub(super) mod queue_export;
 pub(super) mod queue_rules;
 pub(super) mod queue_view;
+pub(super) mod quorum_wait;
 pub(super) mod resend;
 pub(crate) mod trace;
 mod trace_filter;

@@ -3,17 +3,16 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_storage::spool::QuarantinedMessage;
 use tonic::Status;
 
-use super::queue::ids;
 use crate::context::Context;
+use crate::input::ids;
 use crate::peers::ask_some;
 use crate::problem::{internal, reject};
-use crate::write::Actor;
+use crate::rights::Actor;
 
 /// Lists quarantined messages, returns them to the queue, or deletes them.
 pub(crate) async fn decide(

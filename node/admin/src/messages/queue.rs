@@ -18,23 +18,17 @@ use posthouse_proto::queue::add_holds;
 use posthouse_proto::rpc::{self, Payload, Rpc};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
-use posthouse_smtp::mail::{AddressError, AddressFilter, Domain};
 use posthouse_storage::spool::{MessageId, TrackingStatus};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::tracking::{message_addresses, needs_new_nodes};
+use super::quorum_wait;
 use crate::context::Context;
+use crate::input::{ago, domain, ids, limit, message_addresses, needs_new_nodes};
 use crate::peers::{ask_queues, includes_us, unknown_node};
 use crate::problem::{internal, problem, reject, status};
-use crate::rights::Right;
-use crate::status::quorum;
-use crate::write::Actor;
+use crate::rights::{Actor, Right};
 
-/// Rows returned by default.
-const LIMIT_DEFAULT: usize = 100;
-/// Most rows returned.
-const LIMIT_MAX: usize = 10_000;
 /// Most messages that one call changes on each node, so that it answers well within the time limit of a node's answer.
 /// The caller continues from the position in the reply.
 const CHANGES_MAX: usize = 1000;
@@ -103,43 +97,6 @@ pub(crate) fn own<T>(
     }
 }
 
-pub(crate) fn ids(texts: &[String]) -> Result<Vec<MessageId>, Status> {
-    texts
-        .iter()
-        .map(|text| {
-            text.parse().map_err(|_| {
-                reject("PH-QUEUE-002", format!("\"{text}\" is not a message id"), "an id has 13 letters and digits")
-            })
-        })
-        .collect()
-}
-
-/// Reads the sender filter, if there is one.
-pub(crate) fn senders(text: &str) -> Result<Option<AddressFilter>, Status> {
-    let example = "name scan@corp.example, @corp.example for everybody there, or '<>' for reports";
-    addresses(text, AddressFilter::sender, example)
-}
-
-/// Reads the recipient filter, if there is one.
-pub(crate) fn recipients(text: &str) -> Result<Option<AddressFilter>, Status> {
-    addresses(text, AddressFilter::recipient, "name a@partner.example, or @partner.example for everybody there")
-}
-
-/// Refuses invalid text: it would match no message and look like an empty result.
-fn addresses(
-    text: &str,
-    read: impl Fn(&str) -> Result<AddressFilter, AddressError>,
-    example: &str,
-) -> Result<Option<AddressFilter>, Status> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    read(text).map(Some).map_err(|error| {
-        let message = format!("\"{text}\" is neither an address nor @DOMAIN");
-        status(problem(Exit::Usage, "PH-QUEUE-014", message, error, example))
-    })
-}
-
 pub(crate) fn filter(request: &v1::QueueRequest) -> Result<QueueFilter, Status> {
     let some = |text: &String| (!text.is_empty()).then(|| text.clone());
     let (state, status) = match (MessageState::parse(&request.state), TrackingStatus::parse(&request.state)) {
@@ -197,17 +154,6 @@ pub(crate) fn filter(request: &v1::QueueRequest) -> Result<QueueFilter, Status> 
         state,
         all: request.all || !request.node.is_empty(),
     })
-}
-
-/// The time so many seconds ago, in Unix milliseconds.
-pub(super) fn ago(secs: u64) -> i64 {
-    now_ms().saturating_sub(i64::try_from(secs).unwrap_or(i64::MAX).saturating_mul(1000))
-}
-
-/// Reads the domain filter, if there is one.
-pub(crate) fn domain(name: &str) -> Result<Option<Domain>, Status> {
-    let read = (!name.is_empty()).then(|| Domain::parse_utf8(name)).transpose();
-    read.map_err(|error| reject("PH-QUEUE-004", format!("\"{name}\" is not a domain"), error))
 }
 
 /// Refuses a filter that the caller may not use, or that a member may not know.
@@ -324,12 +270,12 @@ pub(crate) async fn list(context: &Arc<Context>, request: v1::QueueRequest) -> R
         reply.arriving = arriving;
         reply.more.extend(more(context, &filter, next));
         reply.matched = found.matched;
-        reply.mail_risks.extend(quorum::own_risk(context).await);
+        reply.mail_risks.extend(quorum_wait::own_risk(context).await);
         reply.messages = found.messages.into_iter().map(message_out).collect();
     }
     for other in came {
         reply.matched += other.matched;
-        reply.mail_risks.extend(other.mail_risks.into_iter().map(|risk| quorum::relayed_risk(context, risk)));
+        reply.mail_risks.extend(other.mail_risks.into_iter().map(|risk| quorum_wait::relayed_risk(context, risk)));
         reply.messages.extend(other.messages);
         reply.arriving.extend(other.arriving);
         reply.unreachable.extend(other.unreachable);
@@ -346,13 +292,6 @@ pub(crate) async fn list(context: &Arc<Context>, request: v1::QueueRequest) -> R
     }
     reply.is_cut = reply.matched > reply.messages.len() as u64 || !reply.more.is_empty();
     Ok(reply)
-}
-
-pub(crate) fn limit(wanted: u32) -> usize {
-    match wanted {
-        0 => LIMIT_DEFAULT,
-        wanted => (wanted as usize).min(LIMIT_MAX),
-    }
 }
 
 pub(super) fn message_out(message: QueuedMessage) -> v1::QueuedMessage {
@@ -512,7 +451,7 @@ async fn change_here(
     }
     if order.verb == Verb::Retry {
         reply.awaiting_quorum = changed.iter().filter(|id| context.queue.awaits_lease(**id)).count() as u64;
-        reply.mail_risks.extend(quorum::own_risk(context).await);
+        reply.mail_risks.extend(quorum_wait::own_risk(context).await);
     }
     reply.ids = changed.iter().map(ToString::to_string).collect();
     reply.arriving = arriving;
@@ -543,7 +482,7 @@ async fn change_elsewhere(
         reply.staying += other.staying;
         reply.recipients += other.recipients;
         reply.awaiting_quorum += other.awaiting_quorum;
-        reply.mail_risks.extend(other.mail_risks.into_iter().map(|risk| quorum::relayed_risk(context, risk)));
+        reply.mail_risks.extend(other.mail_risks.into_iter().map(|risk| quorum_wait::relayed_risk(context, risk)));
         reply.arriving.extend(other.arriving);
         add_holds(&mut reply.held_by_rules, other.held_by_rules);
         reply.ids.extend(other.ids);

@@ -15,11 +15,11 @@ use posthouse_storage::spool::{
 };
 use tonic::Status;
 
-use super::queue::ids;
 use crate::context::Context;
+use crate::input::ids;
 use crate::peers::{includes_us, others, unknown_node};
 use crate::problem::{internal, reject, said};
-use crate::write::Actor;
+use crate::rights::Actor;
 
 /// Time limit for another node's first answer and for each part.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);

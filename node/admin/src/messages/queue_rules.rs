@@ -12,7 +12,8 @@ use tonic::Status;
 
 use crate::context::Context;
 use crate::problem::reject;
-use crate::write::{Actor, write};
+use crate::rights::Actor;
+use crate::write::write;
 
 pub(crate) async fn add(
     context: &Arc<Context>,

@@ -5,19 +5,18 @@ use std::sync::Arc;
 
 use posthouse_core::queue::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShownMessage};
 use posthouse_policy::route::{QueueAction, QueueRule};
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::rfc3339;
 use posthouse_smtp::mail::ReversePath;
 use posthouse_storage::spool::{RecipientState, Redirect};
 use tonic::Status;
 
-use super::queue::{ask_all, filter, ids, message_out, more, own, stretch};
+use super::queue::{ask_all, filter, message_out, more, own, stretch};
 use crate::context::Context;
+use crate::input::ids;
 use crate::peers::{ask, unknown_node};
 use crate::problem::reject;
-use crate::rights::Right;
-use crate::write::Actor;
+use crate::rights::{Actor, Right};
 
 /// Counts the messages of all nodes by a common property and by age.
 pub(crate) async fn shape(

@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use posthouse_core::queue::Run;
 use posthouse_policy::state::{StateView, Task};
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::Mailbox;
 use posthouse_storage::spool::{
@@ -16,11 +15,12 @@ use posthouse_storage::spool::{
 };
 use tonic::Status;
 
-use super::tracking::{messages, needs_new_nodes};
+use super::tracking::messages;
 use crate::context::Context;
+use crate::input::needs_new_nodes;
 use crate::peers::{ask_some, unknown_node};
 use crate::problem::reject;
-use crate::write::Actor;
+use crate::rights::Actor;
 
 /// Most messages that one call sends again on each node. The caller continues from the position in the reply.
 const MESSAGES_MAX: usize = 256;

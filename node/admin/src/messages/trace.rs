@@ -18,16 +18,15 @@ use posthouse_storage::spool::{
 };
 use tonic::Status;
 
-use super::queue::ids;
-use super::trace_filter::{WAITED_MAX_MS, matches_of_older_node, narrowed};
 use super::tracking::messages;
 use crate::context::Context;
+use crate::input::ids;
+use crate::messages::trace_filter::{WAITED_MAX_MS, matches_of_older_node, narrowed};
 use crate::peers::ask_some;
 use crate::problem::internal;
 use crate::records::device_names;
 use crate::records::reading::Reading;
-use crate::rights::Right;
-use crate::write::Actor;
+use crate::rights::{Actor, Right};
 
 /// The status of a message that waits by its records, and that no queue has.
 const UNKNOWN: &str = "unknown";

@@ -7,9 +7,8 @@ use posthouse_storage::journal::DAY_MS;
 use posthouse_storage::spool::{AnyPart, RecipientEnd, TrackingFilter};
 use tonic::Status;
 
-use super::queue::{ago, limit};
-use super::tracking::needs_new_nodes;
 use crate::context::Context;
+use crate::input::{ago, limit, needs_new_nodes};
 use crate::problem::reject;
 use crate::records::device_names;
 use crate::records::reading::Reading;

@@ -5,29 +5,18 @@ use std::sync::Arc;
 
 use posthouse_core::queue::MessageState;
 use posthouse_policy::connector::RemoteIpRange;
-use posthouse_proto::tracking::RESCUE_LEVEL;
 use posthouse_proto::v1;
-use posthouse_smtp::mail::AddressFilter;
 use posthouse_storage::spool::{IdTest, TrackingFilter, TrackingStatus};
 use tonic::Status;
 
-use super::queue::{ago, domain, ids, recipients, senders};
 use crate::context::Context;
+use crate::input::{ago, domain, ids, message_addresses, needs_new_nodes};
 use crate::peers::unknown_node;
 use crate::problem::reject;
-use crate::rights::Right;
-use crate::write::Actor;
+use crate::rights::{Actor, Right};
 
 /// The word for messages that have failed and are kept, in place of a status.
 const KEPT: &str = "kept";
-
-/// Refuses `what` while a member may not know it.
-pub(super) fn needs_new_nodes(context: &Context, what: &str) -> Result<(), Status> {
-    if context.view().state.level() >= RESCUE_LEVEL {
-        return Ok(());
-    }
-    Err(reject("PH-RAFT-007", format!("{what} needs a finished upgrade"), "older nodes would ignore it"))
-}
 
 /// Reads the filter that all tracking requests share.
 pub(crate) fn messages(
@@ -84,29 +73,6 @@ pub(crate) fn messages(
         error: some(&asked.error.to_lowercase()),
         ..TrackingFilter::default()
     })
-}
-
-/// As [`addresses`], for accepted messages.
-pub(super) fn message_addresses(
-    sender: &str,
-    recipient: &str,
-) -> Result<(Option<AddressFilter>, Option<AddressFilter>), Status> {
-    // A recipient such as `root` is stored with the domain that it was given.
-    let is_name = recipient.starts_with(char::is_alphanumeric)
-        && !recipient.contains(['@', '*', '.', ' '])
-        && !recipient.eq_ignore_ascii_case("postmaster");
-    let recipient = format!("{recipient}{}", if is_name { "@*" } else { "" });
-    addresses(sender, &recipient)
-}
-
-/// Reads the filters for sender and recipient, which may be patterns.
-pub(crate) fn addresses(
-    sender: &str,
-    recipient: &str,
-) -> Result<(Option<AddressFilter>, Option<AddressFilter>), Status> {
-    let sender = AddressFilter::pattern(sender).map_or_else(|| senders(sender), |found| Ok(Some(found)))?;
-    let recipient = AddressFilter::pattern(recipient).map_or_else(|| recipients(recipient), |found| Ok(Some(found)))?;
-    Ok((sender, recipient))
 }
 
 /// Reads the source filter as first and last address.

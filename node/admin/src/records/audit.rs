@@ -11,12 +11,12 @@ use serde_json::Value;
 use tonic::Status;
 
 use super::page::Page;
+use super::period::period;
 use super::reading::Reading;
-use super::report::period;
 use crate::context::Context;
-use crate::messages::queue::limit;
+use crate::input::limit;
 use crate::problem::carried;
-use crate::write::Actor;
+use crate::rights::Actor;
 
 /// Of each field, so that a long field cannot hide another.
 const FIELD_BYTES_MAX: usize = 1000;

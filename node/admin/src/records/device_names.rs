@@ -8,7 +8,7 @@ use posthouse_policy::connector::RemoteIpRange;
 
 use super::reading::Reading;
 use crate::context::Context;
-use crate::peers::patience;
+use crate::context::silent_nodes::patience;
 
 /// For more addresses it is faster to read all devices.
 const LOOKUPS_MAX: usize = 200;

@@ -11,8 +11,7 @@ use posthouse_core::records::devices::{DAYS, Device};
 use posthouse_policy::connector::{OverQuota, RemoteIpRange, SMTP_PORT};
 use posthouse_policy::limits::QuotaAccount;
 use posthouse_policy::state::StateView;
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_storage::journal::{DAY_MS, Kind, Retention};
@@ -20,12 +19,10 @@ use tonic::Status;
 
 use super::reading::Reading;
 use super::refusals::refusal_out;
-use super::sessions::source;
-use crate::cluster::shared_addresses;
-use crate::config::allowlist::check_connector;
 use crate::config::explain::explain_ip;
 use crate::context::Context;
-use crate::messages::queue::limit;
+use crate::input::{check_connector, limit, source};
+use crate::peers::shared_addresses::shared_addresses;
 use crate::problem::reject;
 
 /// Days on which a device must have sent before a pause means anything.

@@ -15,9 +15,8 @@ use posthouse_runtime::shutdown::run_blocking;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::sessions::source;
 use crate::context::Context;
-use crate::messages::learned::known_route;
+use crate::input::{known_route, source};
 use crate::peers::{ask, includes_us, others, unknown_node};
 use crate::problem::{internal, reject};
 

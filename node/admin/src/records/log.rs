@@ -5,15 +5,13 @@ use std::sync::Arc;
 
 use posthouse_core::telemetry::{LogLine, RecentLines, recent_log};
 use posthouse_policy::connector::RemoteIpRange;
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::shutdown::run_blocking;
 use serde_json::Value;
 use tonic::Status;
 
-use super::sessions::source;
 use crate::context::Context;
-use crate::messages::queue::limit;
+use crate::input::{limit, source};
 use crate::peers::{ask, includes_us, unknown_node};
 use crate::problem::reject;
 

@@ -7,6 +7,7 @@ pub(super) mod dialogue;
 pub(super) mod log;
 pub(super) mod narrow;
 mod page;
+pub(super) mod period;
 pub(super) mod reading;
 pub(crate) mod refusals;
 pub(super) mod report;
@@ -14,3 +15,4 @@ pub(crate) mod sessions;
 #[cfg(test)]
 mod tests;
 pub(crate) mod usage;
+pub(super) mod with_usage;

@@ -16,10 +16,11 @@ use posthouse_storage::journal::{HOUR_MS, Kind, Retention};
 use tonic::Status;
 
 use super::devices::{read, time_ms};
-use crate::cluster::shared_addresses;
 use crate::context::Context;
+use crate::peers::shared_addresses::shared_addresses;
 use crate::problem::{not_found, problem, reject, status};
-use crate::write::{Actor, write};
+use crate::rights::Actor;
+use crate::write::write;
 
 const USE_UNKNOWN: &str = "PH-ALLOW-011";
 

@@ -12,7 +12,8 @@ use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_storage::journal::{Gap, GapCause, JournalError, JournalStore, Kind, Tail};
 
 use crate::context::Context;
-use crate::peers::{ask_some, patience};
+use crate::context::silent_nodes::patience;
+use crate::peers::ask_some;
 
 /// Gaps up to this length in all do not stop the removal of unused ranges.
 const TOLERATED_MS: i64 = 60_000;

@@ -3,18 +3,15 @@
 use std::sync::Arc;
 
 use posthouse_core::records::refusals::{Refusal, RefusalFilter};
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_storage::journal::{DAY_MS, Kind};
 use tonic::Status;
 
 use super::page::Page;
 use super::reading::Reading;
-use super::sessions::source;
 use crate::context::Context;
-use crate::messages::queue::limit;
-use crate::messages::tracking::addresses;
+use crate::input::{addresses, limit, source};
 
 /// The newest refusals of all nodes that match, newest first.
 pub(crate) async fn list(

@@ -13,11 +13,12 @@ use posthouse_storage::sums::{Count, Counts, DELIVERY_BOUNDS_MS, Dimension, OTHE
 use tonic::Status;
 
 use super::device_names;
+use super::period::{INVALID, period};
 use super::reading::{Reading, gap_out};
 use crate::context::Context;
+use crate::input;
 use crate::problem::reject;
 
-const INVALID: &str = "PH-REPORT-001";
 const ROWS_MAX: usize = 200_000;
 /// Hours by name are read from the pages, without a cache.
 const HOURS_BY_NAME_MS: i64 = 31 * DAY_MS + 2 * HOUR_MS;
@@ -76,16 +77,6 @@ pub(crate) async fn report(context: &Context, request: v1::ReportRequest) -> Res
     Ok(v1::ReportReply { rows, total, time_zone, delivery_bounds_ms, gaps, unreachable, names: names as u64 })
 }
 
-/// The period of a request: 30 days unless it has a beginning.
-pub(super) fn period(since_ms: Option<i64>, until_ms: Option<i64>) -> Result<Range<i64>, Status> {
-    let end = until_ms.unwrap_or(i64::MAX).max(0);
-    let period = since_ms.unwrap_or_else(|| end.min(now_ms()) - 30 * DAY_MS).max(0)..end;
-    if period.is_empty() || period.start > now_ms() + HOUR_MS {
-        return Err(reject(INVALID, "the period is empty", "it must begin in the past, and before its end"));
-    }
-    Ok(period)
-}
-
 impl Query {
     fn of(request: &v1::ReportRequest, zone: TimeZone) -> Result<Self, Status> {
         let invalid = |word: &str, known: &str| {
@@ -127,7 +118,7 @@ impl Query {
                 .map_err(|_| invalid(name, "the IP address of one device"))?
                 .to_canonical()
                 .to_string(),
-            (Some(Dimension::Domain), name) => crate::messages::queue::domain(name.trim_start_matches('@'))?
+            (Some(Dimension::Domain), name) => input::domain(name.trim_start_matches('@'))?
                 .map_or_else(|| name.to_owned(), |domain| domain.to_string()),
             (_, name) => name.to_owned(),
         };

@@ -3,17 +3,15 @@
 use std::sync::Arc;
 
 use posthouse_core::records::sessions::{ListedSession, SessionFilter};
-use posthouse_policy::connector::RemoteIpRange;
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
 
 use crate::context::Context;
-use crate::messages::queue::limit;
+use crate::input::{limit, source};
 use crate::peers::{ask, includes_us, unknown_node};
 use crate::problem::reject;
-use crate::write::Actor;
+use crate::rights::Actor;
 
 fn filter(context: &Arc<Context>, request: &v1::SessionRequest) -> Result<SessionFilter, Status> {
     if !request.node.is_empty() {
@@ -24,16 +22,6 @@ fn filter(context: &Arc<Context>, request: &v1::SessionRequest) -> Result<Sessio
         connector: (!request.connector.is_empty()).then(|| request.connector.clone()),
         source: source(&request.source)?,
     })
-}
-
-/// Reads the source filter, if there is one.
-pub(crate) fn source(text: &str) -> Result<Option<RemoteIpRange>, Status> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    text.parse()
-        .map(Some)
-        .map_err(|error| reject("PH-SESS-002", format!("\"{text}\" is not an address or a range"), error))
 }
 
 /// Lists the sessions of all nodes, oldest first.

@@ -6,15 +6,14 @@ use std::sync::Arc;
 use posthouse_core::records::usage::{Usage, UsageKey, read_leniencies};
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::problem::code;
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::rfc3339;
 use posthouse_storage::journal::Kind;
 use tonic::Status;
 
 use super::reading::Reading;
-use crate::config::allowlist::check_connector;
 use crate::context::Context;
+use crate::input::check_connector;
 use crate::problem::reject;
 
 /// Most keys in one request.

@@ -6,13 +6,14 @@ use posthouse_policy::state::Task;
 use posthouse_proto::v1;
 use tonic::{Request, Status};
 
+use crate::alerts;
+use crate::cluster::{self, join_tokens};
 use crate::context::Context;
+use crate::messages;
 use crate::messages::queue::{self, Verb};
 use crate::records::audit::Audit;
-use crate::rights::{needs_fresh_sign_in, signed_in_at_ms};
+use crate::rights::{Actor, needs_fresh_sign_in, signed_in_at_ms};
 use crate::setup::{evidence, route_test, test_message};
-use crate::write::Actor;
-use crate::{alerts, cluster, messages};
 
 pub(super) async fn create_join_token(
     context: &Context,
@@ -23,7 +24,7 @@ pub(super) async fn create_join_token(
     let signed_in_at_ms = signed_in_at_ms(context, head);
     needs_fresh_sign_in(signed_in_at_ms, "a join token")?;
     let is_dry_run = actor.is_dry_run(request.options.as_ref());
-    let made = cluster::create_join_token(context, actor, request).await?;
+    let made = join_tokens::create_join_token(context, actor, request).await?;
     if signed_in_at_ms.is_some() && !is_dry_run {
         let text = format!("{} made join token {} in the console, from {}", actor.who, made.id, actor.from);
         Box::pin(alerts::notify(context, "join_token_created", &text)).await;

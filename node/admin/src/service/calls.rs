@@ -13,21 +13,23 @@ use posthouse_proto::v1;
 use tonic::{Request, Status};
 
 use super::audited;
-use crate::cluster::{self, administrators, authority, fronts, members, upgrade};
+use crate::cluster::{administrators, authority, drain, fronts, join_tokens, members, upgrade};
 use crate::config::{
-    address_maps, allowlist, changes, connector, credential, directory, dkim, domain, history, route, settings, tls,
+    address_maps, address_names, allowlist, changes, connector, credential, directory, dkim, domain, history, route,
+    settings, tls,
 };
 use crate::console::links;
 use crate::context::Context;
 use crate::messages::queue::{self, Verb};
 use crate::messages::{learned, queue_export, queue_rules, queue_view, resend, trace};
 use crate::records::audit::{self, Audit};
-use crate::records::{devices, dialogue, log, narrow, refusals, report, sessions, usage};
+use crate::records::{devices, dialogue, log, narrow, refusals, report, sessions, usage, with_usage};
 use crate::rights::Right::{self, Administer, Await, View};
+use crate::rights::{Actor, is_local};
 use crate::setup::{evidence, steps, unsaved};
-use crate::status::{address_names, losses, quotas};
-use crate::write::{Actor, write_by_name};
-use crate::{alerts, convert, peers, verdict};
+use crate::status::{self, losses};
+use crate::write::write_by_name;
+use crate::{alerts, convert, peers, quotas, verdict};
 
 /// The console ends a request after a minute. A script should get the names of the late nodes before that.
 const CONSOLE_AWAIT_MS_MAX: u64 = 55_000;
@@ -70,18 +72,21 @@ pub(super) fn right_for(call: AdminCall, encoded: &Bytes) -> Right {
 calls! { |context, actor, head, request|
     // The cluster and its nodes.
     ClusterStatus: View => Ok(verdict::status_and_warnings(context).await.0),
-    ListNodes: View => Ok(cluster::list_nodes(context).await),
+    ListNodes: View => Ok(status::members::list_nodes(context).await),
     CheckNode: View => verdict::failover::check(context, request).await,
-    SetNodeState: Task::Drain => cluster::set_node_state(context, actor, request).await,
+    SetNodeState: Task::Drain => drain::set_node_state(context, actor, request).await,
     SetNodeWeight: Task::Drain => members::set_weight(context, actor, request).await,
     SetNode: Administer => members::set(context, actor, request).await,
     RemoveNode: Administer => members::remove(context, actor, request).await,
     AllowAgain: Administer => members::allow_again(context, actor, request).await,
     AcceptLoss: Administer => losses::accept(context, actor, request).await,
-    FinishUpgrade: Administer => upgrade::finish(context, actor, request).await,
+    FinishUpgrade: Administer => {
+        let members = status::members::status(context).await.members;
+        upgrade::finish(context, actor, &members, request).await
+    },
     CreateBackup: Administer => audited::create_backup(context, actor, head, request).await,
     CreateJoinToken: Administer => audited::create_join_token(context, actor, head, request).await,
-    ListJoinTokens: View => Ok(cluster::list_join_tokens(context)),
+    ListJoinTokens: View => Ok(join_tokens::list_join_tokens(context)),
     RevokeJoinToken: Administer => write_by_name(context, actor, request, |id| Change::RevokeJoinToken { id }).await,
     RotateAuthority: Administer => authority::rotate(context, actor, request).await,
     RenewCertificate: View => authority::renew_administrator(context, actor, &peer(head), &request),
@@ -103,18 +108,18 @@ calls! { |context, actor, head, request|
     PutAdministrator: Administer => administrators::put(context, actor, request).await,
     DeleteAdministrator: Administer =>
         write_by_name(context, actor, request, |name| Change::DeleteAdministrator { name }).await,
-    CreateConsoleLink: View => links::create(context, actor, crate::rights::is_local(head), request).await,
+    CreateConsoleLink: View => links::create(context, actor, is_local(head), request).await,
 
     // Receive connectors and their ranges.
-    ListConnectors: View => Ok(connector::list(context, &request).await),
+    ListConnectors: View => Ok(with_usage::connectors(context, &request).await),
     PutConnector: Administer => connector::put(context, actor, request).await,
     DeleteConnector: Administer =>
         write_by_name(context, actor, request, |name| Change::DeleteConnector { name }).await,
     ConnectorOverlaps: View => Ok(allowlist::overlaps(&context.view(), request.skip)),
-    ListAllowlistEntries: View => allowlist::list_with_usage(context, &request).await,
+    ListAllowlistEntries: View => with_usage::allowlist_entries(context, &request).await,
     AddAllowlistEntries: Task::AllowDevice => {
         actor.may_add(&context.view(), &request)?;
-        let unseen = allowlist::unseen_address(context, &request).await;
+        let unseen = with_usage::unseen_address(context, &request).await;
         allowlist::add(context, actor, request, unseen).await
     },
     RemoveAllowlistEntries: Task::ChangeRanges => allowlist::remove(context, actor, request).await,
@@ -123,7 +128,7 @@ calls! { |context, actor, head, request|
     ExplainIp: View => learned::explain(context, request).await,
 
     // Logins, directories and quotas.
-    ListCredentials: View => Ok(credential::list(context, &request).await),
+    ListCredentials: View => Ok(with_usage::credentials(context, &request).await),
     PutCredential: Administer => credential::put(context, actor, request).await,
     CreateCredentials: Administer => credential::create_all(context, actor, request).await,
     DeleteCredential: Administer => write_by_name(context, actor, request, credential::deletion).await,

@@ -4,6 +4,7 @@
 
 mod audited;
 mod calls;
+pub(crate) mod console;
 
 use std::sync::Arc;
 
@@ -18,8 +19,8 @@ use tonic::{Request, Status};
 
 use crate::context::{Context, ContextSlot};
 use crate::problem::{problem, reject, status};
-use crate::rights::{Right, authorize};
-use crate::write::Actor;
+use crate::rights::{Actor, Right, authorize};
+
 pub(crate) use calls::lowest_right;
 
 #[derive(Clone)]

@@ -11,8 +11,7 @@ use posthouse_outbound::ConnectStage;
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::route::{MessageFacts, OAuthGrant, SendConnector, SmartHost};
 use posthouse_policy::state::{ClusterState, Member};
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_runtime::hosts::host_and_port;
 use posthouse_smtp::mail::{Domain, Mailbox, ReversePath};
 use tokio::time::Instant;
@@ -23,7 +22,7 @@ use crate::config::route::destination;
 use crate::context::Context;
 use crate::peers;
 use crate::problem::{internal, reject};
-use crate::status::sending::dane_is_off;
+use crate::risk_words::dane_is_off;
 
 /// The longest test of a route. A next hop has five minutes for its greeting.
 const PATIENCE_MAX: Duration = Duration::from_secs(600);

@@ -14,11 +14,11 @@ use posthouse_storage::journal::HOUR_MS;
 use tonic::Status;
 
 use super::evidence::{self, BACKUP, MESSAGE_TEST, Trail};
-use crate::cluster::member_statuses;
 use crate::config::route::destination;
-use crate::context::Context;
+use crate::context::{Context, alert_results};
+use crate::peers::member_status::member_statuses;
 use crate::records::report::report;
-use crate::write::Actor;
+use crate::rights::Actor;
 
 /// The newest delivered messages among which a delivery of the route is searched.
 const MESSAGES_MAX: u32 = 20;
@@ -204,7 +204,7 @@ fn directory(state: &ClusterState, answers: &Answers) -> Finding {
 
 fn alerts(context: &Context, state: &ClusterState, answers: &Answers, trail: &Trail) -> Finding {
     let findings = state.alerts.iter().map(|(name, found)| {
-        let sent = crate::alerts::results::last(state, answers, name).map(|last| (last.at_ms, last.error.is_empty()));
+        let sent = alert_results::last(state, answers, name).map(|last| (last.at_ms, last.error.is_empty()));
         let tested =
             trail.test_of(&evidence::of_alert(context, &found.value)).map(|test| (test.at_ms, test.error.is_empty()));
         match sent.max(tested) {

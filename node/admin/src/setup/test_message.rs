@@ -2,8 +2,6 @@
 //! is a message like any other: copied, signed, routed, tracked and counted.
 
 use std::net::Ipv4Addr;
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 
 use posthouse_core::queue::TEST_CONNECTOR;
 use posthouse_policy::connector::ShadowPolicy;
@@ -14,29 +12,14 @@ use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::trace_header::date_rfc5322;
 use posthouse_smtp::mail::{Envelope, ForwardPath, Mailbox, ReversePath};
 use posthouse_storage::spool::NewMessage;
-use tokio::time::Instant;
 use tonic::Status;
 
 use crate::context::Context;
+use crate::context::recent_tests::PER_MINUTE_MAX;
 use crate::problem::{invalid, reject};
 
-const PER_MINUTE_MAX: usize = 5;
 const SUBJECT: &str = "Test message from Posthouse";
 const TEXT: &str = "An administrator sent this message to test the mail relay.\r\nIt needs no answer.\r\n";
-
-/// The times of this node's test messages of the last minute.
-#[derive(Debug, Default)]
-pub struct RecentTests(Mutex<Vec<Instant>>);
-
-impl RecentTests {
-    fn admit(&self) -> bool {
-        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        times.retain(|at| at.elapsed() < Duration::from_secs(60));
-        let has_room = times.len() < PER_MINUTE_MAX;
-        times.extend(has_room.then(Instant::now));
-        has_room
-    }
-}
 
 pub(crate) async fn send(context: &Context, recipient: &str) -> Result<v1::SendTestMessageReply, Status> {
     let to = Mailbox::parse(recipient.trim()).map_err(|error| {

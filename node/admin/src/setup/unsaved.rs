@@ -9,8 +9,7 @@ use posthouse_core::queue::TestDepth;
 use posthouse_outbound::ConnectStage;
 use posthouse_policy::route::{AddressSpace, OAuthGrant, SendConnector};
 use posthouse_policy::state::{Objects, SecretName};
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use posthouse_smtp::mail::Domain;
 use serde_json::json;
 use tonic::Status;
@@ -21,7 +20,8 @@ use crate::config::{directory, route};
 use crate::context::Context;
 use crate::problem::{carried, internal, reject};
 use crate::records::audit::Audit;
-use crate::write::{Actor, Trial};
+use crate::rights::Actor;
+use crate::trial::Trial;
 use crate::{alerts, peers};
 
 /// Time limit for the test of a route on one node.

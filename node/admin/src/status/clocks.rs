@@ -12,10 +12,11 @@ use posthouse_proto::v1::MemberStatusReply;
 use posthouse_runtime::clock::uptime_ms;
 use tokio::time::Instant;
 
-use super::risks::{Survey, mail_risk};
-use crate::cluster::member_status;
+use super::risks::Survey;
 use crate::context::Context;
+use crate::peers::member_status::member_status;
 use crate::peers::others;
+use crate::risk_words::mail_risk;
 
 /// Allowed difference. The answers of members are up to a second apart.
 const TOLERANCE_MS: i64 = 5_000;

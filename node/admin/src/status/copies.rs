@@ -1,28 +1,24 @@
 //! Second copies of messages, for administrators: which messages have one copy and why, what waits for a lost node,
-//! takeovers, and the queue of a drained node that moves to another one.
+//! takeovers, and the copies that a drained node still has to move.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use posthouse_core::shadow::{SINGLE_MESSAGES, ShadowStatus};
-use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::shadow::{has_delivery_lease, wants_copies};
-use posthouse_policy::state::{Change, ClusterState, Member, MemberState};
-use posthouse_proto::problem::code;
+use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{MessageId, SpoolError};
 use tokio::time::Instant;
-use tonic::Status;
 
-use super::risks::{self, Survey, mail_risk, start_node, wait};
-use super::seen_disks::Seen;
+use super::risks::Survey;
 use crate::cluster::handed_over::has_handed_over;
-use crate::cluster::member_statuses;
 use crate::context::Context;
-use crate::problem::reject;
-use crate::write::{Actor, write};
+use crate::context::seen_disks::Seen;
+use crate::risk_words::{self, mail_risk, single_words, start_node, wait};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A shadow that is away for less is probably restarting, and clients of `--shadow require` wait for it.
@@ -216,35 +212,6 @@ pub(super) fn risks(survey: &Survey<'_>, known: &[Warning]) -> Vec<Warning> {
     risks
 }
 
-/// Why no other node has all messages of this one, and the command that helps with its condition.
-pub(super) fn single_words(cause: &str, shadow: &str) -> (String, String, CommandLine) {
-    let anywhere = String::new();
-    match cause {
-        "no_quorum" => {
-            let why = "without a quorum no other node gets the second copy".to_owned();
-            (why, anywhere, command!("posthousectl cluster status"))
-        }
-        "no_node" => {
-            ("no other node can store the second copy".to_owned(), anywhere, command!("posthousectl node list"))
-        }
-        "no_room" => {
-            (format!("{shadow} has no room for the second copy"), format!("make room on {shadow}"), command!("df -h"))
-        }
-        "catching_up" => {
-            (format!("{shadow} is still getting the second copies"), anywhere, command!("posthousectl status -w"))
-        }
-        "not_connected" => {
-            let why = format!("{shadow} runs, and the connection for the second copies is not open");
-            (
-                why,
-                format!("if that lasts, check the network and the disk of {shadow}"),
-                command!("posthousectl node show", shadow),
-            )
-        }
-        _ => (format!("{shadow} does not answer"), format!("on {shadow}"), start_node()),
-    }
-}
-
 /// A node with messages is an obstacle at once.
 fn no_place_for_copies(member: &v1::Member) -> Option<Warning> {
     let v1::Member { name, single_copies_cause: cause, shadow, .. } = member;
@@ -300,7 +267,7 @@ fn waiting_for(member: &v1::Member, survey: &Survey<'_>) -> Option<Warning> {
             (_, false) => "without a quorum no other node can take them over",
             (_, true) => "another node takes them over soon",
         };
-        (format!("{} {} for {name}", risks::count(messages), wait(messages)), why.to_owned())
+        (format!("{} {} for {name}", risk_words::count(messages), wait(messages)), why.to_owned())
     } else if !member.reachable && !holders.is_empty() && holders.iter().all(is_silent) {
         let names: Vec<String> = holders.into_iter().map(|id| state.node_name(id)).collect();
         let why = format!("their copies are on {}, which does not answer either", names.join(" or "));
@@ -315,7 +282,7 @@ fn waiting_for(member: &v1::Member, survey: &Survey<'_>) -> Option<Warning> {
 /// Messages that no queue has. `silent` are the members that do not answer.
 fn unclaimed(name: &str, copies: &v1::CopyStatus, silent: &[&str]) -> Option<Warning> {
     let summary = format!("messages on {name} wait until all members have told whether they took them over");
-    let cause = format!("{name} keeps {} outside its queue", risks::count(copies.unclaimed));
+    let cause = format!("{name} keeps {} outside its queue", risk_words::count(copies.unclaimed));
     let risk = mail_risk(WarningKind::WaitsForMembers, summary, cause).about("node", name).messages(copies.unclaimed);
     (copies.unclaimed > 0).then(|| match silent.first() {
         None => risk,
@@ -327,7 +294,7 @@ fn unclaimed(name: &str, copies: &v1::CopyStatus, silent: &[&str]) -> Option<War
 }
 
 fn damaged(name: &str, copies: &v1::CopyStatus, silent: &[&str]) -> Option<Warning> {
-    let summary = format!("{name} has damaged content of {}", risks::count(copies.damaged));
+    let summary = format!("{name} has damaged content of {}", risk_words::count(copies.damaged));
     let risk =
         |cause: &str| mail_risk(WarningKind::Damaged, summary, cause).about("node", name).messages(copies.damaged);
     (copies.damaged > 0).then(|| match silent {
@@ -339,57 +306,13 @@ fn damaged(name: &str, copies: &v1::CopyStatus, silent: &[&str]) -> Option<Warni
 fn beyond_repair(name: &str, copies: &v1::CopyStatus) -> Option<Warning> {
     let (first, messages) = (copies.beyond_repair.first()?, copies.beyond_repair_count);
     let more = if messages > copies.beyond_repair.len() as u64 { ", and more" } else { "" };
-    let summary = format!("{name} has lost {}: {}{more}", risks::count(messages), copies.beyond_repair.join(", "));
+    let summary = format!("{name} has lost {}: {}{more}", risk_words::count(messages), copies.beyond_repair.join(", "));
     let risk = mail_risk(WarningKind::BeyondRepair, summary, "damaged on all nodes, and returned to the sender")
         .about("node", name)
         .messages(messages)
         .remedy("to see what it was", command!("posthousectl message show", first))
         .remedy("to end this warning", command!("posthousectl queue quarantine delete", first));
     Some(risk)
-}
-
-/// Refuses to move the queue of a node if no other one can take it.
-pub(crate) async fn check_move(context: &Context, node: &str) -> Result<(), Status> {
-    let view = context.view();
-    let members: Vec<Member> = view.state.members.values().map(|found| found.value.clone()).collect();
-    let answers = member_statuses(context, &members).await;
-    let (mut can_move, mut obstacles) = (false, Vec::new());
-    for (member, answer) in members.iter().zip(&answers) {
-        let name = &member.name;
-        match answer {
-            None if name == node => {
-                let cause = format!("{node} does not answer; a node that has copies takes them over by itself");
-                return Err(reject(code::NO_HEIR, format!("{node} cannot move its messages"), cause));
-            }
-            _ if name == node => {}
-            None => obstacles.push(format!("{name} does not answer")),
-            Some(_) if member.state == MemberState::Draining => obstacles.push(format!("{name} is drained")),
-            Some(_) => can_move = true,
-        }
-    }
-    if can_move {
-        return Ok(());
-    }
-    let cause = if obstacles.is_empty() { "there is no other node".to_owned() } else { obstacles.join(", ") };
-    Err(reject(code::NO_HEIR, format!("no other node can take the messages of {node}"), cause))
-}
-
-/// Notes in the state whether a node moves its queue while it is drained. `None`: it was noted so already.
-pub(crate) async fn note_move(
-    context: &Context,
-    actor: &Actor,
-    node: &str,
-    is_wanted: bool,
-    options: Option<v1::WriteOptions>,
-) -> Result<Option<v1::WriteReply>, Status> {
-    let view = context.view();
-    let Some(member) = view.state.member_named(node) else { return Ok(None) };
-    if member.labels.contains_key(Member::MOVE_QUEUE) == is_wanted {
-        return Ok(None);
-    }
-    let labels = vec![(Member::MOVE_QUEUE.to_owned(), is_wanted.then(|| Member::QUEUE_MOVES.to_owned()))];
-    let change = Change::SetMember { name: node.to_owned(), role: None, labels };
-    write(context, actor, options, change, vec![]).await.map(Some)
 }
 
 #[cfg(test)]

@@ -5,11 +5,8 @@ use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 
-use super::refused::{self, NEXT_HOP};
-use super::risks::{count, mail_risk};
-
-/// Characters of a reply.
-pub(crate) const REPLY_CHARS_MAX: usize = 200;
+use super::refused::{self, NEXT_HOP, REPLY_CHARS_MAX};
+use crate::risk_words::{count, mail_risk};
 
 /// The risks if a smart host of this route has blocked the account, or refuses messages in a row.
 pub(crate) fn blocks(answers: &[Option<v1::MemberStatusReply>], route: &str) -> Vec<Warning> {

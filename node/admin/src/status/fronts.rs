@@ -6,7 +6,8 @@ use posthouse_policy::state::MemberState;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 
-use super::risks::{Survey, mail_risk};
+use super::risks::Survey;
+use crate::risk_words::mail_risk;
 
 /// A front reports every 1.5 s. After this long without a report it is not merely restarting.
 const SILENT_FROM_SECS: u64 = 15;

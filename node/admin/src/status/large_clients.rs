@@ -7,8 +7,9 @@ use posthouse_client::words::size;
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_proto::v1::LargeClient;
 
-use super::quotas::words_for;
-use super::risks::{Survey, mail_risk};
+use super::risks::Survey;
+use crate::quotas::words_for;
+use crate::risk_words::mail_risk;
 
 /// A risk for each such client.
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {

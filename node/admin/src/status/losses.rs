@@ -12,13 +12,14 @@ use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::tick::tick;
 use tonic::Status;
 
-use super::risks::{count, mail_risk};
-use super::seen_disks::Seen;
-use crate::cluster::member_statuses;
 use crate::context::Context;
+use crate::context::seen_disks::Seen;
+use crate::peers::member_status::member_statuses;
 use crate::peers::others;
 use crate::problem::not_found;
-use crate::write::{Actor, write};
+use crate::rights::Actor;
+use crate::risk_words::{count, mail_risk};
+use crate::write::write;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// In the data directory.

@@ -5,7 +5,8 @@ use posthouse_policy::state::Member;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::rfc3339;
 
-use super::risks::{Survey, count, mail_risk, start_node};
+use super::risks::Survey;
+use crate::risk_words::{count, mail_risk, start_node};
 
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     let mut risks: Vec<Warning> = no_node(survey).into_iter().collect();

@@ -1,7 +1,7 @@
 //! The warnings of `posthousectl status`, the mail risks that are known by their cause, and the metrics about the same
 //! facts. `verdict` puts them together with what was counted.
 
-pub(super) mod address_names;
+pub(super) mod causes;
 pub(super) mod clocks;
 pub(super) mod copies;
 pub(super) mod divergence;
@@ -13,14 +13,12 @@ mod large_clients;
 pub(super) mod latency;
 pub(super) mod losses;
 pub(super) mod machines;
+pub(super) mod members;
 pub(super) mod names;
-pub(super) mod obstacles;
 mod pickup;
 pub(super) mod quorum;
-pub(super) mod quotas;
 pub(super) mod refused;
 pub(super) mod risks;
-pub(super) mod seen_disks;
 pub(super) mod sending;
 pub(super) mod strangers;
 pub(super) mod warnings;

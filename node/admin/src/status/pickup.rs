@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
 use posthouse_proto::v1::PickupFolder;
 
-use super::risks::{Survey, mail_risk};
+use super::risks::Survey;
+use crate::risk_words::mail_risk;
 
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     // Nodes that share a folder report the same.

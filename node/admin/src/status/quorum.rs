@@ -1,13 +1,12 @@
 //! Mail risks of a lost quorum, and the three ways out of it.
 
-use posthouse_client::advice::risk_out;
-use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::OnQuorumLoss;
 use posthouse_proto::v1;
 
-use super::risks::{Survey, count, mail_risk, start_node, wait};
-use super::strangers;
-use crate::context::Context;
+use super::risks::Survey;
+use crate::messages::quorum_wait::{waiting, with_all_ways, with_recovery};
+use crate::risk_words::{mail_risk, start_node};
 
 /// Voters that answer have a leader again within this time.
 const ELECTION_MS_MAX: u64 = 10_000;
@@ -78,58 +77,6 @@ fn has_leader(answers: &[&v1::MemberStatusReply]) -> bool {
     let is_led = |answer: &v1::MemberStatusReply| !answer.leader_address.is_empty();
     let has_lost_quorum = |id| answers.iter().any(|answer| Some(answer.id) == id && !is_led(answer));
     answers.iter().any(|answer| is_led(answer) && !has_lost_quorum(answer.leader))
-}
-
-/// The risk of this node, if it has messages that wait for the quorum.
-pub(crate) async fn own_risk(context: &Context) -> Option<v1::MailRisk> {
-    let (name, messages) = (&context.node_name, (context.local_facts)().copies.awaiting_quorum);
-    if messages == 0 {
-        return None;
-    }
-    let (raft, risk) = (context.raft.status(), waiting(name, messages));
-    let risk = if raft.hangs || raft.failed.is_some() {
-        with_check(risk)
-    } else if raft.is_removed || strangers::exist(context).await {
-        risk.remedy("for the cause", command!("posthousectl status"))
-    } else {
-        with_all_ways(risk, name, "the nodes that are down")
-    };
-    Some(risk_out(&risk))
-}
-
-/// The [`own_risk`] of another node, which cannot see that this node has a quorum.
-pub(crate) fn relayed_risk(context: &Context, risk: v1::MailRisk) -> v1::MailRisk {
-    match context.raft.status().has_quorum_recently {
-        true => risk_out(&with_check(waiting(&risk.node, risk.messages))),
-        false => risk,
-    }
-}
-
-fn with_check(risk: Warning) -> Warning {
-    risk.remedy("check its disk and its contact with the leader", command!("posthousectl status"))
-}
-
-fn waiting(name: &str, messages: u64) -> Warning {
-    let summary = format!("{} of {name} {} for the quorum", count(messages), wait(messages));
-    let cause = "a node that has the copies may be delivering them";
-    mail_risk(WarningKind::WaitsForQuorum, summary, cause).about("node", name).messages(messages)
-}
-
-fn with_all_ways(risk: Warning, name: &str, silent: &str) -> Warning {
-    let alone = format!("if the other nodes are off for a while, on {name}");
-    with_recovery(risk.remedy(format!("on {silent}"), start_node()).remedy(alone, deliver_alone()))
-}
-
-fn with_recovery(risk: Warning) -> Warning {
-    risk.remedy("if they are lost for good, stop a survivor and run there", recover())
-}
-
-pub(super) fn deliver_alone() -> CommandLine {
-    command!("sudo posthousectl node deliver-alone")
-}
-
-pub(super) fn recover() -> CommandLine {
-    command!("sudo posthouse recover")
 }
 
 #[cfg(test)]

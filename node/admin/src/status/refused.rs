@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_proto::v1::{MemberStatusReply, RefusedMail};
 
-use super::failures::REPLY_CHARS_MAX;
-use super::risks::{count, wait};
+use crate::risk_words::{count, wait};
 
 /// The noun of a warning about messages that wait.
 pub(crate) const NEXT_HOP: &str = "next_hop";
@@ -72,6 +71,9 @@ fn warning(route: &str, sum: &RefusedMail) -> Warning {
         .remedy("to see which", command!("posthousectl queue list --state retry"))
         .remedy("when that is mended, to try at once", command!("posthousectl queue retry --all"))
 }
+
+/// Characters of a reply.
+pub(crate) const REPLY_CHARS_MAX: usize = 200;
 
 #[cfg(test)]
 mod tests {

@@ -1,16 +1,8 @@
 //! Mail risks: the reasons why mail does not flow, or why a message could be lost. They decide the first line of
 //! `status` and the exit code of `status --strict`, and never whether the cluster is healthy.
 
-use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
-
-use super::{clocks, copies, large_clients, machines, pickup, quorum, strangers};
-
-/// A risk always has its cause.
-pub(crate) fn mail_risk(kind: WarningKind, summary: impl AsRef<str>, cause: impl AsRef<str>) -> Warning {
-    Warning::new(kind, summary).because(cause)
-}
 
 /// What is known when the members have answered.
 pub(crate) struct Survey<'a> {
@@ -45,29 +37,4 @@ impl Survey<'_> {
     pub(super) fn has_quorum(&self) -> bool {
         self.answering_voters() >= self.status.quorum as usize
     }
-}
-
-/// The risks whose causes the answers of the members show, with the risks that were `found` otherwise.
-pub(crate) fn of_known_causes(survey: &Survey<'_>, mut found: Vec<Warning>) -> Vec<Warning> {
-    for find in [strangers::risks, quorum::risks, machines::risks, clocks::risks, pickup::risks, large_clients::risks] {
-        found.extend(find(survey));
-    }
-    let of_copies = copies::risks(survey, &found);
-    found.extend(of_copies);
-    strangers::correct_remedies(&survey.status.members, &mut found);
-    found
-}
-
-/// `1 message`, `5 messages`.
-pub(crate) fn count(messages: u64) -> String {
-    if messages == 1 { "1 message".to_owned() } else { format!("{messages} messages") }
-}
-
-/// The verb for so many messages.
-pub(crate) fn wait(messages: u64) -> &'static str {
-    if messages == 1 { "waits" } else { "wait" }
-}
-
-pub(super) fn start_node() -> CommandLine {
-    command!("sudo systemctl start posthouse-node")
 }

@@ -8,6 +8,8 @@ use posthouse_policy::route::{SendConnector, SendTls};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1::{MailFacts, MemberStatusReply};
 
+use crate::risk_words::dane_is_off;
+
 /// Warnings for `status`, one for all nodes with the same cause.
 pub(crate) fn warnings(state: &ClusterState, answers: &[Option<MemberStatusReply>]) -> Vec<Warning> {
     let any_route = |needs: &dyn Fn(&SendConnector) -> bool| {
@@ -43,18 +45,6 @@ pub(crate) fn warnings(state: &ClusterState, answers: &[Option<MemberStatusReply
         }));
     }
     warnings
-}
-
-/// The warning for `nodes`, whose name `servers` drop signatures.
-pub(crate) fn dane_is_off(nodes: &str, servers: &str) -> Warning {
-    // The address of its stub.
-    let remedy = if servers.starts_with("127.0.0.53:") { "set DNSSEC=yes for systemd-resolved, or " } else { "" };
-    let cause = format!(
-        "the name servers ({servers}) pass no DNSSEC signatures on; {remedy}name others in [dns] servers of the node file"
-    );
-    Warning::new(WarningKind::NoDnssec, format!("DANE is off on {nodes}"))
-        .because(cause)
-        .remedy("to do without DANE", command!("posthousectl settings set dane=off"))
 }
 
 /// Each cause that is not empty, with the names of the nodes that report it.

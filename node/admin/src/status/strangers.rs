@@ -1,60 +1,14 @@
 //! Other nodes that run at the address of a member: a node of another cluster, or the member's name on another disk. Their
 //! certificates are not verified, so they only choose the words of `status`.
 
-use std::time::Duration;
-
-use futures_util::future::join_all;
-use posthouse_core::pki::{PeerIdentity, certificate_cluster_id, certificate_identity, public_key_sha256};
-use posthouse_core::tls::shown_certificate;
 use posthouse_policy::advice::{Warning, WarningKind, command};
-use posthouse_policy::state::Member;
 use posthouse_proto::v1;
 
 use super::names::has_no_address;
-use super::quorum::{deliver_alone, recover};
-use super::risks::{Survey, mail_risk, start_node};
-use crate::cluster::call_member;
-use crate::context::Context;
-use crate::peers::others;
-
-/// Time limit for the handshake with a node that has just refused a call.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(800);
-/// A cluster's id is a UUID.
-const CLUSTER_ID_CHARS: usize = 36;
-
-/// What runs at a member's address in place of the member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Stranger {
-    /// With the id of its cluster.
-    OtherCluster(String),
-    OtherDisk,
-}
-
-/// Asks a member for its status. If the call fails, looks at who is there.
-pub(crate) async fn ask(context: &Context, member: &Member) -> (Option<v1::MemberStatusReply>, Option<Stranger>) {
-    match call_member(context, member).await {
-        Some(Ok(answer)) => (Some(answer), None),
-        Some(Err(_)) => (None, identify(context, member).await),
-        None => (None, None),
-    }
-}
-
-/// Whether a stranger runs at the address of some member.
-pub(super) async fn exist(context: &Context) -> bool {
-    let members = others(context);
-    join_all(members.iter().map(|member| ask(context, member))).await.iter().any(|(_, stranger)| stranger.is_some())
-}
-
-async fn identify(context: &Context, member: &Member) -> Option<Stranger> {
-    let der = tokio::time::timeout(HANDSHAKE_TIMEOUT, shown_certificate(&member.rpc_address)).await.ok()??;
-    let is_id = |id: &String| id.len() == CLUSTER_ID_CHARS && id.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
-    let cluster_id = certificate_cluster_id(&der).filter(is_id)?;
-    let PeerIdentity::Node { name } = certificate_identity(&der, &cluster_id) else { return None };
-    if cluster_id != context.view().state.facts.as_ref()?.id {
-        return Some(Stranger::OtherCluster(cluster_id));
-    }
-    (name == member.name && !member.has_key(&public_key_sha256(&der))).then_some(Stranger::OtherDisk)
-}
+use super::risks::Survey;
+use crate::messages::quorum_wait::{deliver_alone, recover};
+use crate::peers::strangers::Stranger;
+use crate::risk_words::{mail_risk, start_node};
 
 /// Adds the cause to the warning that the member `name` does not answer. Without a quorum, the state here may be the one
 /// that is out of date.

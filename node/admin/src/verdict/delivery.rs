@@ -10,10 +10,10 @@ use posthouse_policy::route::AddressSpace;
 use posthouse_proto::v1;
 use posthouse_smtp::smtp::client::FailedAttempt;
 
-use super::listed;
-use crate::status::failures::{self, REPLY_CHARS_MAX};
-use crate::status::refused::NEXT_HOP;
-use crate::status::risks::{Survey, count, mail_risk, wait};
+use crate::risk_words::{count, listed, mail_risk, wait};
+use crate::status::failures;
+use crate::status::refused::{NEXT_HOP, REPLY_CHARS_MAX};
+use crate::status::risks::Survey;
 
 const DUE_SECS_MAX: u64 = 60;
 /// Some domain is dead or greylists on most days. So a route by MX needs this many domains that cannot be reached, or

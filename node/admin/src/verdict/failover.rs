@@ -9,10 +9,11 @@ use posthouse_proto::v1;
 use posthouse_runtime::hosts::{Hosts, host_and_port};
 use tonic::Status;
 
-use super::{listed, pods};
-use crate::cluster::safety::Safety;
-use crate::cluster::{self, safety};
+use super::pods;
+use crate::cluster::safety::{self, Safety};
 use crate::context::Context;
+use crate::risk_words::listed;
+use crate::status::members;
 use crate::status::risks::Survey;
 
 /// Whether a front can take the virtual IP.
@@ -45,7 +46,7 @@ pub(crate) async fn check(context: &Context, request: v1::CheckNodeRequest) -> R
 /// The obstacles for a stop of the machine of `node`, beyond those for the node.
 async fn of_machine(context: &Context, node: &str) -> Vec<Warning> {
     let view = context.view();
-    let (status, answers, _) = cluster::survey(context, &view).await;
+    let (status, answers, _) = members::survey(context, &view).await;
     let Some(member) = status.members.iter().find(|member| member.name == node) else { return Vec::new() };
     let host = host_and_port(&member.address).map_or("", |(host, _)| host);
     let addresses = Hosts::system().addresses(host).await.unwrap_or_default();

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use posthouse_policy::advice::{Severity, Warning, WarningKind, command};
 use posthouse_proto::v1;
 
-use super::listed;
-use crate::status::risks::{Survey, mail_risk};
+use crate::risk_words::{listed, mail_risk};
+use crate::status::risks::Survey;
 
 /// Refusals without a success, and the time from the first to the last. An election or a restart ends sooner.
 const REFUSALS_MIN: u64 = 3;

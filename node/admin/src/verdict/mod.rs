@@ -19,12 +19,12 @@ use posthouse_policy::advice::{Severity, Warning, WarningKind};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 
+use crate::cluster::obstacles::Findings;
 use crate::context::Context;
-use crate::status::obstacles::Findings;
-use crate::status::risks::{self, Survey};
+use crate::status::risks::Survey;
 use crate::status::warnings::add_to;
-use crate::status::{divergence, failures, fronts, losses, quotas};
-use crate::{alerts, cluster};
+use crate::status::{causes, divergence, failures, fronts, losses, members};
+use crate::{alerts, quotas};
 
 /// Without a delivery in this time, mail is not called flowing.
 const FLOWING_MS: i64 = 15 * 60_000;
@@ -45,7 +45,7 @@ struct Verdict {
 
 /// Tells the receivers of alerts of each risk and warning. Runs until the node stops.
 pub async fn watch_alerts(context: Arc<Context>) {
-    alerts::watch(&context, || status_and_warnings(&context)).await;
+    alerts::watch::watch(&context, || status_and_warnings(&context)).await;
 }
 
 /// Publishes the risks and warnings as metrics. Runs until the scope ends.
@@ -56,7 +56,7 @@ pub async fn watch_warnings(context: Arc<Context>) {
 /// Asks all members, and judges their answers. Also returns the risks and warnings that the status has.
 pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatusReply, Vec<Warning>) {
     let view = context.view();
-    let (mut status, answers, of_members) = cluster::survey(context, &view).await;
+    let (mut status, answers, of_members) = members::survey(context, &view).await;
     let survey = Survey { state: &view.state, status: &status, answers: &answers };
     // The newest state, so that an answer under older assignments does not count.
     let newest = context.view();
@@ -64,7 +64,7 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     let mut of_copies = Findings::new(context, &newest.state, &answers).risks(status.healthy, &stopped);
     of_copies.extend(losses::risks(context, &newest.state, &answers));
 
-    let mut causes = risks::of_known_causes(&survey, of_copies);
+    let mut causes = causes::of_known_causes(&survey, of_copies);
     causes.retain(|cause| !is_planned_takeover(&survey, &stopped, cause));
     let verdict = judge(&survey, causes, now_ms());
     let mut warnings = readiness::warnings(&survey);
@@ -99,7 +99,7 @@ fn is_planned_takeover(survey: &Survey<'_>, stopped: &BTreeMap<u64, i64>, cause:
 /// The routes whose mail does not leave, each with the time of that finding. A mail risk is as new as the question.
 pub(crate) async fn failing_routes(context: &Context) -> BTreeMap<String, i64> {
     let view = context.view();
-    let (status, answers, _) = cluster::survey(context, &view).await;
+    let (status, answers, _) = members::survey(context, &view).await;
     let survey = Survey { state: &view.state, status: &status, answers: &answers };
     let mut failing = delivery::last_errors(&survey);
     failing.extend(delivery::stopped_routes(&survey, now_ms()).into_iter().map(|name| (name, now_ms())));
@@ -125,12 +125,4 @@ fn judge(survey: &Survey<'_>, causes: Vec<Warning>, now_ms: i64) -> Verdict {
         _ => "quiet",
     };
     Verdict { found, word, accepted_ms, delivered_ms }
-}
-
-/// `n1`, `n1 and n2`, `n1, n2 and n3`.
-fn listed(names: &[&str]) -> String {
-    match names {
-        [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
-        _ => names.concat(),
-    }
 }

@@ -117,7 +117,7 @@ impl Node {
                 listener,
                 section,
                 &context,
-                console::new(&context, delivery.counts.clone(), Arc::clone(&delivery.outbound)),
+                posthouse_admin::new_console(&context, delivery.counts.clone(), Arc::clone(&delivery.outbound)),
             );
         }
         let inbound = self.start_receiving(&starting, &context, delivery, protocol_log, sockets);

@@ -1,5 +1,12 @@
 //! What the gRPC services of a member share: state, spool, queue, and connections to other members.
 
+pub(crate) mod alert_results;
+pub(crate) mod front_reports;
+pub(crate) mod last_backup;
+pub(crate) mod recent_tests;
+pub(crate) mod seen_disks;
+pub(crate) mod silent_nodes;
+
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -19,7 +26,7 @@ use posthouse_policy::state::StateView;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_storage::spool::Spool;
 
-use super::cluster::backup::LastBackup;
+use last_backup::LastBackup;
 
 pub struct Context {
     /// Proposes changes and has the replicated state.
@@ -53,7 +60,7 @@ pub struct Context {
     /// Identifies this process of the node; changes with each restart.
     pub process: i64,
     /// The latest status reports of fronts.
-    pub fronts: super::FrontReports,
+    pub fronts: front_reports::FrontReports,
     pub data_dir: PathBuf,
     /// The records of all nodes.
     pub journal: Arc<Journal>,
@@ -64,12 +71,12 @@ pub struct Context {
     /// Where this node serves the console, such as `https://10.20.0.11:8443`.
     pub console_url: Option<String>,
     /// Nodes that the pages of the console do not wait for.
-    pub silent: super::peers::SilentNodes,
-    pub alert_results: super::alerts::results::AlertResults,
+    pub silent: silent_nodes::SilentNodes,
+    pub alert_results: alert_results::AlertResults,
     /// When this node took its last test messages.
-    pub test_messages: super::setup::test_message::RecentTests,
+    pub test_messages: recent_tests::RecentTests,
     /// What the disks of all members had when they last answered.
-    pub seen_disks: super::status::seen_disks::SeenDisks,
+    pub seen_disks: seen_disks::SeenDisks,
     /// This node takes and sends no more mail, and other disks have all its messages.
     pub has_stopped_whole: AtomicBool,
     /// The user that this process runs as. It may use the local socket, as root may.

@@ -1,94 +1,28 @@
 //! Proposes changes to the cluster. A dry run applies the change to a copy of the state. A change is repeated if its
 //! object changed between read and write.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+pub(crate) mod catch_up;
+pub(crate) mod differences;
+pub(crate) mod public_suffix;
+pub(crate) mod repeated;
+
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use posthouse_client::advice;
 use posthouse_policy::advice::Warning;
-use posthouse_policy::state::{Applied, Change, Command, Outcome, StateView, Task, apply};
+use posthouse_policy::state::{Applied, Change, Command, Outcome, Task, apply};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::turns::in_place;
 use tonic::Status;
 
-use super::context::Context;
-use super::problem::{invalid, not_committed, refused};
-use super::rights::Right;
-use super::{convert, repeated};
-
-/// How long a request waits until this node has applied what the cluster has committed.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Who requests a change, and from where.
-#[derive(Clone)]
-pub(super) struct Actor {
-    pub(super) who: String,
-    pub(super) right: Right,
-    pub(super) from: String,
-    /// The caller is a member that forwards an authenticated request.
-    pub(super) is_member: bool,
-    /// SHA-256 of the public key in an administrator's certificate.
-    pub(super) administrator_key: Option<String>,
-    /// A stored secret must be given again for a new server. It holds for browsers, and for tests of changes.
-    pub(super) repeats_secrets: bool,
-    /// If present, changes are tried on this copy of the state and not proposed.
-    pub(super) trial: Option<Arc<Trial>>,
-}
-
-impl Actor {
-    /// The state that the next change is made on.
-    pub(super) fn view(&self, context: &Context) -> Arc<StateView> {
-        self.trial.as_ref().map_or_else(|| context.view(), |trial| trial.view())
-    }
-
-    /// Whether a change with these options is only tried. Then nothing beside the state may change either.
-    pub(super) fn is_dry_run(&self, options: Option<&v1::WriteOptions>) -> bool {
-        self.trial.is_some() || options.is_some_and(|options| options.dry_run)
-    }
-}
-
-/// A copy of the state on which several changes are tried, each on the result of those before it.
-pub(super) struct Trial {
-    view: Mutex<Arc<StateView>>,
-    /// The commands that changed it.
-    commands: Mutex<Vec<Command>>,
-    was_dry_run_asked: AtomicBool,
-}
-
-impl Trial {
-    pub(super) fn new(view: Arc<StateView>) -> Self {
-        Self { view: Mutex::new(view), commands: Mutex::default(), was_dry_run_asked: AtomicBool::default() }
-    }
-
-    /// Whether a change had `dry_run` in its own options.
-    pub(super) fn was_dry_run_asked(&self) -> bool {
-        self.was_dry_run_asked.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn take_commands(&self) -> Vec<Command> {
-        std::mem::take(&mut self.commands.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    fn view(&self) -> Arc<StateView> {
-        Arc::clone(&self.view.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    fn apply(&self, command: &Command) -> (u64, Outcome) {
-        let mut view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut state, revision) = (view.state.clone(), view.revision + 1);
-        let outcome = apply(&mut state, command, revision).outcome;
-        if matches!(outcome, Outcome::Applied { changed: true, .. }) {
-            self.commands.lock().unwrap_or_else(PoisonError::into_inner).push(command.clone());
-        }
-        // Changes depend on the state only, so the lookup tables may stay old.
-        let (table, routes) = (Arc::clone(&view.table), Arc::clone(&view.routes));
-        *view = Arc::new(StateView { revision, state, table, routes });
-        (revision, outcome)
-    }
-}
+use crate::context::Context;
+use crate::convert;
+use crate::problem::{invalid, not_committed, refused};
+use crate::rights::Actor;
+use catch_up::CATCH_UP_TIMEOUT;
 
 /// Proposes a change, or for a dry run applies it to a copy of the state.
 pub(super) async fn write(
@@ -121,7 +55,7 @@ pub(super) async fn write(
         change,
     };
     if matches!(command.change, Change::Rollback { .. } | Change::Undo { .. }) && !command.accept_risk {
-        super::config::public_suffix::check_rollback(&context.view(), &command)?;
+        public_suffix::check_rollback(&context.view(), &command)?;
     }
     if dry_run {
         context.raft.check(&command).map_err(|error| not_committed(&error))?;
@@ -137,10 +71,9 @@ pub(super) async fn write(
         let view = context.view();
         let mut state = view.state.clone();
         let Applied { outcome, touched } = in_place(|| apply(&mut state, &command, view.revision + 1));
-        (differences, has_more_differences) =
-            in_place(|| super::config::history::differences(&view.state, &state, &touched));
+        (differences, has_more_differences) = in_place(|| differences::differences(&view.state, &state, &touched));
         if let Change::AddAllowlistEntries { connector, entries } = &command.change {
-            guard = super::config::allowlist::guard_count(&state, connector, entries);
+            guard = differences::guard_count(&state, connector, entries);
         }
         (view.revision, outcome)
     } else {
@@ -186,22 +119,6 @@ pub(super) async fn write_by_name(
     change: fn(String) -> Change,
 ) -> Result<v1::WriteReply, Status> {
     write(context, actor, request.options, change(request.name), vec![]).await
-}
-
-/// Waits until this node has all changes that were made before now, through any node. Returns whether it has them.
-pub(super) async fn catch_up(context: &Context, who: &str, from: &str) -> Result<bool, Status> {
-    // An empty change commits after all earlier changes.
-    let empty = Command {
-        who: who.to_owned(),
-        from: from.to_owned(),
-        at_ms: now_ms(),
-        reason: String::new(),
-        if_revision: None,
-        accept_risk: false,
-        change: Change::SetSettings { values: Vec::new() },
-    };
-    let revision = context.raft.propose(empty).await.map_err(|error| not_committed(&error))?.revision;
-    Ok(context.raft.await_published(revision, CATCH_UP_TIMEOUT).await >= revision)
 }
 
 /// Attempts of a read-modify-write whose object keeps changing.

@@ -7,11 +7,11 @@ use posthouse_policy::state::{
 };
 use tonic::Status;
 
-use super::context::Context;
-use super::write::catch_up;
+use super::catch_up::catch_up;
+use crate::context::Context;
 
 /// Replaces each sealed secret of `change` by the stored one, if both have the same content.
-pub(super) fn keep_equal_secrets(context: &Context, state: &ClusterState, change: &mut Change) {
+pub(crate) fn keep_equal_secrets(context: &Context, state: &ClusterState, change: &mut Change) {
     let keep = |name: SecretName<'_>, new: Option<&mut String>, stored: Option<&String>| {
         let open = |sealed: &str| context.data_key.open(&name.context(), &SealedSecret(sealed.to_owned())).ok();
         if let Some((new, stored)) = new.zip(stored)
@@ -51,7 +51,7 @@ pub(super) fn keep_equal_secrets(context: &Context, state: &ClusterState, change
 }
 
 /// The revision and the outcome of a command that would only store equal values again. It need not be proposed.
-pub(super) async fn unchanged(
+pub(crate) async fn unchanged(
     context: &Context,
     view: &StateView,
     command: &Command,

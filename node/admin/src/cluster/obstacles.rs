@@ -7,10 +7,9 @@ use posthouse_policy::shadow::{Evidence, Inquiry, Obstacle, assignment_digest, h
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 
-use super::copies::single_words;
-use super::risks::{count, mail_risk, start_node};
-use crate::cluster::can_vote;
 use crate::context::Context;
+use crate::peers::member_status::can_vote;
+use crate::risk_words::{count, mail_risk, single_words, start_node};
 
 /// What the members have answered to one round of questions.
 pub(crate) struct Findings<'a> {

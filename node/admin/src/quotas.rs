@@ -7,14 +7,14 @@ use posthouse_policy::connector::OverQuota;
 use posthouse_policy::credential::Credential;
 use posthouse_policy::limits::{Quota, QuotaAccount};
 use posthouse_policy::state::ClusterState;
-use posthouse_proto::rpc;
-use posthouse_proto::v1;
+use posthouse_proto::{rpc, v1};
 use tonic::Status;
 
-use crate::Context;
+use crate::context::Context;
 use crate::peers::ask;
 use crate::problem::reject;
-use crate::write::Actor;
+use crate::rights::Actor;
+use crate::risk_words;
 
 const LISTED_MAX: usize = 10_000;
 /// Clients that `status` names.
@@ -27,7 +27,7 @@ fn client(client: &str) -> (&str, &str) {
 }
 
 /// A client's name in a sentence, its noun, the option that selects its messages, and the value of both.
-pub(super) fn words_for(key: &str) -> (String, &'static str, &'static str, &str) {
+pub(crate) fn words_for(key: &str) -> (String, &'static str, &'static str, &str) {
     match client(key) {
         ("", user) => (format!("login {user}"), "login", "--credential", user),
         (address, _) => (address.to_owned(), "address", "--client-ip", address),
@@ -125,7 +125,7 @@ pub(crate) fn held_warning(state: &ClusterState, answers: &[Option<v1::MemberSta
     let is_warned = held > 0 && of_connectors.chain(of_logins).any(|quota| quota.over == OverQuota::Hold);
     is_warned.then(|| {
         let verb = if held == 1 { "is" } else { "are" };
-        let text = format!("{} {verb} held until released or deleted", super::risks::count(held));
+        let text = format!("{} {verb} held until released or deleted", risk_words::count(held));
         Warning::new(WarningKind::Held, text).remedy("", command!("posthousectl queue list --state held"))
     })
 }

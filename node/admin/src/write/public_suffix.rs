@@ -9,7 +9,7 @@ use tonic::Status;
 use crate::problem::reject;
 
 /// Refuses a domain whose subdomains belong to different organizations.
-pub(super) fn refuse_registry(domain: &AcceptedDomain) -> Result<(), Status> {
+pub(crate) fn refuse_registry(domain: &AcceptedDomain) -> Result<(), Status> {
     if !domain.with_subdomains || !is_registry(&domain.name) {
         return Ok(());
     }

@@ -7,7 +7,6 @@ use posthouse_proto::problem::code;
 use posthouse_proto::v1::SettingValue;
 use tonic::Status;
 
-use super::claims::CHOSEN;
 use crate::context::Context;
 use crate::problem::{internal, invalid, not_found};
 
@@ -16,7 +15,7 @@ const EXAMPLE: &str =
     "posthousectl settings set oidc_issuer=URL oidc_client_id=ID oidc_roles=VALUE=helpdesk --oidc-secret-file FILE";
 
 /// The first setting that a sign-in by OpenID Connect needs and lacks.
-pub(super) fn missing(settings: &Settings) -> Option<&'static str> {
+pub(crate) fn missing(settings: &Settings) -> Option<&'static str> {
     let needed = [
         ("oidc_issuer", settings.oidc_issuer.is_empty()),
         ("oidc_client_id", settings.oidc_client_id.is_empty()),
@@ -93,3 +92,7 @@ pub(crate) fn complete(
     };
     Ok(chosen.into_iter().chain(lacking).collect())
 }
+
+/// Claims whose values people can choose at some providers.
+pub(crate) const CHOSEN: [&str; 8] =
+    ["preferred_username", "email", "name", "nickname", "given_name", "family_name", "phone_number", "website"];

@@ -1,9 +1,13 @@
 //! Calls to the other nodes: the same question to all of them in parallel, and waiting until every node uses a
 //! revision.
 
+pub(crate) mod member_status;
+pub(crate) mod shared_addresses;
+pub(crate) mod strangers;
+
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,17 +16,17 @@ use posthouse_core::tls::was_refused;
 use posthouse_policy::state::{Member, MemberState};
 use posthouse_proto::problem::code;
 use posthouse_proto::rpc::{self, AdminCall, AdminClient, Payload, Rpc};
-use posthouse_proto::v1::{self, peer_client::PeerClient};
+use posthouse_proto::v1;
+use posthouse_proto::v1::peer_client::PeerClient;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
-use super::context::Context;
-use super::problem::{not_found, said};
+use crate::context::Context;
+use crate::context::silent_nodes::NODE_TIMEOUT;
+use crate::problem::{not_found, said};
 
 /// Largest answer of another node.
 const REPLY_BYTES_MAX: usize = 64 << 20;
-/// Time limit for another node's answer.
-const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for a question about the queue of a node that has handed it over.
 const EMPTY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Wait for a member that gets no clients from the fronts, if it is silent.
@@ -33,55 +37,6 @@ const BEHIND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The longest `--wait`.
 const AWAIT_MAX: Duration = Duration::from_secs(600);
-
-/// Time limit for another node's answer to a call that is [`hurried`]. A node searches for about a second.
-const HURRIED_TIMEOUT: Duration = Duration::from_millis(1400);
-/// A hurried call that fails after this time has met a silent node, and not a closed port.
-const SILENCE_MIN: Duration = Duration::from_millis(700);
-/// How long hurried calls then do without that node.
-const SKIPPED_FOR: Duration = Duration::from_secs(5);
-
-tokio::task_local! {
-    static HURRIED: ();
-}
-
-/// Runs a call for a page that a person waits for. It names slow and silent nodes sooner than it waits for them.
-pub(super) async fn hurried<T>(call: impl Future<Output = T>) -> T {
-    HURRIED.scope((), call).await
-}
-
-/// How long a question waits for the newest records of other nodes.
-pub(super) fn patience() -> Duration {
-    HURRIED.try_with(|()| SILENCE_MIN).unwrap_or(NODE_TIMEOUT / 2)
-}
-
-/// When nodes last kept a hurried call waiting, by id.
-#[derive(Debug, Default)]
-pub struct SilentNodes(Mutex<HashMap<u64, Instant>>);
-
-impl SilentNodes {
-    /// The result of a call to `member`; `None` if there is none within `timeout`.
-    pub(super) async fn call<T>(
-        &self,
-        member: &Member,
-        timeout: Duration,
-        call: impl Future<Output = Result<T, Status>>,
-    ) -> Option<Result<T, Status>> {
-        if HURRIED.try_with(|()| ()).is_err() {
-            return tokio::time::timeout(timeout, call).await.ok();
-        }
-        let silent = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if silent().get(&member.id).is_some_and(|since| since.elapsed() < SKIPPED_FOR) {
-            return None;
-        }
-        let began = Instant::now();
-        let answer = tokio::time::timeout(timeout.min(HURRIED_TIMEOUT), call).await.ok();
-        if !matches!(answer, Some(Ok(_))) && began.elapsed() >= SILENCE_MIN {
-            silent().insert(member.id, Instant::now());
-        }
-        answer
-    }
-}
 
 /// All members except this node.
 pub(super) fn others(context: &Context) -> Vec<Member> {

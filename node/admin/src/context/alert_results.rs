@@ -3,20 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1::{AlertResult, MemberStatusReply};
-use posthouse_runtime::clock::{now_ms, rfc3339};
-
-/// How long a receiver must have failed before that is a warning.
-const FAILING_MS: i64 = 60_000;
+use posthouse_runtime::clock::now_ms;
 
 /// The last results of this node, by receiver. Clones share them.
 #[derive(Clone, Default)]
 pub struct AlertResults(Arc<Mutex<BTreeMap<String, AlertResult>>>);
 
 impl AlertResults {
-    pub(super) fn note(&self, state: &ClusterState, name: &str, error: Option<&String>) {
+    pub(crate) fn note(&self, state: &ClusterState, name: &str, error: Option<&String>) {
         let (mut all, at_ms) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), now_ms());
         all.retain(|_, one| is_current(state, one));
         let failing_since_ms = error.map(|_| all.get(name).and_then(|last| last.failing_since_ms).unwrap_or(at_ms));
@@ -52,17 +48,4 @@ pub(crate) fn last<'a>(
 ) -> Option<&'a AlertResult> {
     let all = answers.iter().flatten().flat_map(|answer| &answer.mail).flat_map(|mail| &mail.alerts);
     all.filter(|one| one.alert == name && is_current(state, one)).max_by_key(|one| one.at_ms)
-}
-
-pub(crate) fn warnings(state: &ClusterState, answers: &[Option<MemberStatusReply>]) -> Vec<Warning> {
-    let warning = |name: &String| {
-        let last = last(state, answers, name)?;
-        last.failing_since_ms.filter(|since_ms| now_ms() - since_ms >= FAILING_MS)?;
-        let warning = Warning::new(
-            WarningKind::AlertFails,
-            format!("alerts do not reach {name}, last tried at {}", rfc3339(last.at_ms)),
-        );
-        Some(warning.because(&last.error).about("alert", name).remedy("", command!("posthousectl alert test", name)))
-    };
-    state.alerts.keys().filter_map(warning).collect()
 }

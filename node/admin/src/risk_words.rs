@@ -1,0 +1,71 @@
+//! Parts of warnings and remedies that several subjects and the status use.
+
+use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
+
+/// A risk always has its cause.
+pub(crate) fn mail_risk(kind: WarningKind, summary: impl AsRef<str>, cause: impl AsRef<str>) -> Warning {
+    Warning::new(kind, summary).because(cause)
+}
+
+/// `1 message`, `5 messages`.
+pub(crate) fn count(messages: u64) -> String {
+    if messages == 1 { "1 message".to_owned() } else { format!("{messages} messages") }
+}
+
+/// The verb for so many messages.
+pub(crate) fn wait(messages: u64) -> &'static str {
+    if messages == 1 { "waits" } else { "wait" }
+}
+
+pub(crate) fn start_node() -> CommandLine {
+    command!("sudo systemctl start posthouse-node")
+}
+
+/// `n1`, `n1 and n2`, `n1, n2 and n3`.
+pub(crate) fn listed(names: &[&str]) -> String {
+    match names {
+        [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
+        _ => names.concat(),
+    }
+}
+
+/// Why no other node has all messages of this one, and the command that helps with its condition.
+pub(crate) fn single_words(cause: &str, shadow: &str) -> (String, String, CommandLine) {
+    let anywhere = String::new();
+    match cause {
+        "no_quorum" => {
+            let why = "without a quorum no other node gets the second copy".to_owned();
+            (why, anywhere, command!("posthousectl cluster status"))
+        }
+        "no_node" => {
+            ("no other node can store the second copy".to_owned(), anywhere, command!("posthousectl node list"))
+        }
+        "no_room" => {
+            (format!("{shadow} has no room for the second copy"), format!("make room on {shadow}"), command!("df -h"))
+        }
+        "catching_up" => {
+            (format!("{shadow} is still getting the second copies"), anywhere, command!("posthousectl status -w"))
+        }
+        "not_connected" => {
+            let why = format!("{shadow} runs, and the connection for the second copies is not open");
+            (
+                why,
+                format!("if that lasts, check the network and the disk of {shadow}"),
+                command!("posthousectl node show", shadow),
+            )
+        }
+        _ => (format!("{shadow} does not answer"), format!("on {shadow}"), start_node()),
+    }
+}
+
+/// The warning for `nodes`, whose name `servers` drop signatures.
+pub(crate) fn dane_is_off(nodes: &str, servers: &str) -> Warning {
+    // The address of its stub.
+    let remedy = if servers.starts_with("127.0.0.53:") { "set DNSSEC=yes for systemd-resolved, or " } else { "" };
+    let cause = format!(
+        "the name servers ({servers}) pass no DNSSEC signatures on; {remedy}name others in [dns] servers of the node file"
+    );
+    Warning::new(WarningKind::NoDnssec, format!("DANE is off on {nodes}"))
+        .because(cause)
+        .remedy("to do without DANE", command!("posthousectl settings set dane=off"))
+}
