@@ -4,12 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::v1::{LetterFilter, MessageTraceReply, MessageTraceRequest, QueueRequest, TracedMessage};
 
-/// The feature level from which all nodes know `deliver_to`, and each filter in both kinds of requests. An older node
-/// would ignore these fields, and so act on other messages or addresses.
-pub const RESCUE_LEVEL: u32 = 4;
-
 impl LetterFilter {
-    /// Whether it has a field of [`RESCUE_LEVEL`].
+    /// Whether it has a field that needs `Feature::MessageFilters`.
     #[must_use]
     pub fn needs_new_nodes(&self) -> bool {
         !(self.domain.is_empty() && self.node.is_empty()) || self.older_than_secs.or(self.younger_than_secs).is_some()
@@ -17,7 +13,7 @@ impl LetterFilter {
 }
 
 impl QueueRequest {
-    /// Whether it has a field of [`RESCUE_LEVEL`].
+    /// Whether it has a field that needs `Feature::MessageFilters`.
     #[must_use]
     pub fn needs_new_nodes(&self) -> bool {
         [&self.message_id, &self.session_id, &self.subject].iter().any(|text| !text.is_empty())
@@ -25,7 +21,7 @@ impl QueueRequest {
 }
 
 impl MessageTraceRequest {
-    /// Whether it has a search of [`RESCUE_LEVEL`].
+    /// Whether it has a search that needs `Feature::MessageFilters`.
     #[must_use]
     pub fn needs_new_nodes(&self) -> bool {
         [&self.text, &self.device, &self.counted].iter().any(|text| !text.is_empty())

@@ -1,9 +1,8 @@
 //! Reads the parts that the requests of several subjects have: limits, ids, addresses, periods and names.
 
 use posthouse_policy::connector::RemoteIpRange;
-use posthouse_policy::state::StateView;
+use posthouse_policy::state::{Feature, StateView};
 use posthouse_proto::problem::{Exit, code};
-use posthouse_proto::tracking::RESCUE_LEVEL;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{AddressError, AddressFilter, Domain};
 use posthouse_storage::spool::MessageId;
@@ -98,7 +97,7 @@ pub(crate) fn message_addresses(
 
 /// Refuses `what` while a member may not know it.
 pub(crate) fn needs_new_nodes(context: &Context, what: &str) -> Result<(), Status> {
-    if context.view().state.level() >= RESCUE_LEVEL {
+    if context.view().state.has(Feature::MessageFilters) {
         return Ok(());
     }
     Err(reject("PH-RAFT-007", format!("{what} needs a finished upgrade"), "older nodes would ignore it"))

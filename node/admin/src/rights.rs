@@ -9,7 +9,7 @@ use posthouse_core::rpc::peer;
 use posthouse_policy::advice::command;
 use posthouse_policy::connector::{self, Principal, RemoteIpRange, effective_rights};
 use posthouse_policy::state::{
-    Administrator, AdministratorRole, ClusterState, ObjectKey, SignInKind, StateView, SubjectsFor, Task,
+    Administrator, AdministratorRole, ClusterState, Feature, ObjectKey, SignInKind, StateView, SubjectsFor, Task,
 };
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
@@ -172,7 +172,7 @@ fn identify(context: &Context, info: &PeerInfo, token: Option<&str>) -> Option<(
         PeerIdentity::Node { name } if view.state.is_member(name, &info.key) => everything(),
         PeerIdentity::Local { uid } if *uid == 0 || *uid == context.own_uid => everything(),
         // A cluster of an older version has one administrator's certificate and does not list it.
-        PeerIdentity::Admin { .. } if view.state.level() < 2 => everything(),
+        PeerIdentity::Admin { .. } if !view.state.has(Feature::ListedAdministrators) => everything(),
         PeerIdentity::Admin { .. } => {
             listed(&|administrator| !info.key.is_empty() && administrator.public_key == info.key)
         }

@@ -11,7 +11,7 @@ use posthouse_core::pki::{Authority, CA_KEY_CONTEXT, DataKey, Identity, Identity
 use posthouse_core::raft::{LogPosition, Salvaged, decode_backup, salvage, write_rebuilt};
 use posthouse_policy::advice::{CommandLine, command};
 use posthouse_policy::backup::{BackupHeader, open};
-use posthouse_policy::state::{AuditRecord, ClusterState, Member, MemberRole, MemberState};
+use posthouse_policy::state::{AuditRecord, ClusterState, Feature, Member, MemberRole, MemberState};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_storage::disk::set_owner;
 use time::OffsetDateTime;
@@ -255,7 +255,11 @@ pub fn restore(
         // The node reports these and its sockets as soon as it runs.
         fqdn: String::new(),
         balancers: Vec::new(),
-        public_keys: if facts.level < 2 { Vec::new() } else { vec![chain_public_key(&own.chain_pem)] },
+        public_keys: if !Feature::IdentityKeys.is_in(facts.level) {
+            Vec::new()
+        } else {
+            vec![chain_public_key(&own.chain_pem)]
+        },
         labels: std::collections::BTreeMap::new(),
     };
     let identity = Identity {

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use posthouse_policy::advice::command;
+use posthouse_policy::state::Feature;
 
 use posthouse_client::messages::gaps_in_words;
-use posthouse_proto::tracking::RESCUE_LEVEL;
 use posthouse_proto::v1::RecordGap;
 
 use crate::console::Console;
@@ -82,7 +82,7 @@ pub(crate) fn complete_change(
 /// When the upgrade is not finished, or no node answers.
 pub(in crate::commands) async fn needs_new_nodes(console: &Console, what: &str) -> Result<(), Failure> {
     let status = console.client().await?.cluster_status().await?;
-    if status.level >= RESCUE_LEVEL {
+    if Feature::MessageFilters.is_in(status.level) {
         return Ok(());
     }
     Err(Failure::new(

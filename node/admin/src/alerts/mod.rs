@@ -12,7 +12,7 @@ use std::time::Duration;
 use posthouse_core::raft::ProposeError;
 use posthouse_policy::route::Alert;
 use posthouse_policy::setting::Record;
-use posthouse_policy::state::{Change, SealedSecret, SecretName};
+use posthouse_policy::state::{Change, Feature, SealedSecret, SecretName};
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
@@ -29,8 +29,6 @@ use formats::Target;
 
 const MISSING: &str = "PH-ALERT-001";
 const INVALID: &str = "PH-ALERT-003";
-/// Older nodes take the whole secret for the URL.
-const HEADER_LEVEL: u32 = 4;
 /// Time limit of a test, below that for another node's answer.
 const TEST_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -61,8 +59,8 @@ pub(super) async fn put(
         }
         if create || found.is_some() {
             let (target, level) = (target(context, &alert).map_err(|cause| wrong(&cause))?, view.state.level());
-            if level < HEADER_LEVEL && !target.more.is_empty() {
-                return Err(not_committed(&ProposeError::Level { needed: HEADER_LEVEL, level }));
+            if !Feature::AlertHeaders.is_in(level) && !target.more.is_empty() {
+                return Err(not_committed(&ProposeError::Level { needed: Feature::AlertHeaders.level(), level }));
             }
             alert.host = target.url.authority();
         }

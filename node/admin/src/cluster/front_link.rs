@@ -9,7 +9,8 @@ use std::time::Duration;
 use posthouse_core::pki::{DataKey, IdentityRole, PeerIdentity, sha256_hex};
 use posthouse_core::rpc::{host_of, peer};
 use posthouse_policy::state::{
-    Change, ClusterState, Command, FrontMember, KeyHolder, MemberState, Outcome, Refusal, SecretName, StateView,
+    Change, ClusterState, Command, Feature, FrontMember, KeyHolder, MemberState, Outcome, Refusal, SecretName,
+    StateView,
 };
 use posthouse_proto::FRONT_IS_REMOVED;
 use posthouse_proto::problem::Exit;
@@ -211,9 +212,8 @@ impl Announced {
         let source_addresses = self.source_addresses(state, front);
         if is_looked_at_there && source_addresses == front.source_addresses {
             // A cluster that was created by an older version does not have the keys yet.
-            return (state.level() >= 2 && !front.public_keys.contains(&self.key)).then(|| Change::PutIdentityKey {
-                holder: KeyHolder::Front(self.front.clone()),
-                key: self.key.clone(),
+            return (state.has(Feature::IdentityKeys) && !front.public_keys.contains(&self.key)).then(|| {
+                Change::PutIdentityKey { holder: KeyHolder::Front(self.front.clone()), key: self.key.clone() }
             });
         }
         let http_address = if is_looked_at_there { &front.http_address } else { &self.http_address }.clone();

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use posthouse_core::pki::{Authority, IdentityRole, chain_public_key, sha256_hex};
 use posthouse_core::rpc::{host_of, peer};
 use posthouse_policy::state::{
-    Change, Command, FrontSigningKey, JoinRole, MachineKind, MemberService, Outcome, SecretName, apply,
+    Change, Command, Feature, FrontSigningKey, JoinRole, MachineKind, MemberService, Outcome, SecretName, apply,
 };
 use posthouse_proto::v1::{self, join_server::Join};
 use posthouse_runtime::clock::now_ms;
@@ -232,7 +232,7 @@ async fn add_front(
 
 /// The key to store for a machine. Members of older versions cannot store it, and all of them must store the same.
 fn known_key(context: &Context, certificate_pem: &str) -> String {
-    if context.view().state.level() < 2 { String::new() } else { chain_public_key(certificate_pem) }
+    if context.view().state.has(Feature::IdentityKeys) { chain_public_key(certificate_pem) } else { String::new() }
 }
 
 /// The cluster's CA, ready to sign.

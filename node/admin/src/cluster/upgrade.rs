@@ -1,7 +1,7 @@
 //! The end of a rolling upgrade: enables what all members support.
 
 use posthouse_policy::advice::{Warning, WarningKind, command};
-use posthouse_policy::state::{Administrator, AdministratorRole, Change, LEVEL, features_after};
+use posthouse_policy::state::{Administrator, AdministratorRole, Change, Feature, LEVEL, features_after};
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
@@ -49,7 +49,8 @@ pub(crate) async fn finish(
             return Err(reject("PH-UPGRADE-002", "not all nodes are upgraded", older.join(", ")));
         }
     }
-    let administrators = if before < 2 && level >= 2 { first_administrator(actor, force)? } else { Vec::new() };
+    let begins_list = !Feature::ListedAdministrators.is_in(before) && Feature::ListedAdministrators.is_in(level);
+    let administrators = if begins_list { first_administrator(actor, force)? } else { Vec::new() };
     let written = write(context, actor, options, Change::RaiseLevel { level, administrators }, vec![]).await?;
     let features = if written.changed { features_after(before).map(str::to_owned).collect() } else { Vec::new() };
     Ok(v1::FinishUpgradeReply { written: Some(written), level: level.max(before), features })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::route::{SendConnector, SendTls, SmartHost};
 use posthouse_policy::setting::Record;
-use posthouse_policy::state::{Change, StateView, Versioned};
+use posthouse_policy::state::{Change, Feature, StateView, Versioned};
 use posthouse_proto::v1;
 use tonic::Status;
 
@@ -117,7 +117,7 @@ fn warnings(route: &SendConnector, level: u32) -> Vec<Warning> {
             "port {port} usually expects STARTTLS, not TLS from the first byte: --tls-on-connect no"
         )));
     }
-    if level < 2
+    if !Feature::TlsOnConnect.is_in(level)
         && let Some(host) = route.smart_hosts.iter().find(on_connect)
     {
         warnings.push(Warning::remark(format!("nodes of the older version cannot send to {}", host.address())));

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use posthouse_core::pki::{random, sha256_hex};
 use posthouse_core::raft::ProposeError;
 use posthouse_policy::advice::command;
-use posthouse_policy::state::{Change, NewSignIn, SignIn, SignInKind};
+use posthouse_policy::state::{Change, Feature, NewSignIn, SignIn, SignInKind};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -18,8 +18,6 @@ use crate::rights::{Actor, Right};
 use crate::write::write;
 
 const MINUTE_MS: i64 = 60_000;
-/// The feature level that has sign-ins.
-const LEVEL: u32 = 3;
 
 /// A new secret for `user`, and what the cluster stores of it.
 pub(super) fn new_sign_in(kind: SignInKind, user: &str, from: &str) -> (String, NewSignIn) {
@@ -52,8 +50,11 @@ pub(crate) async fn create(
     let listed_key = view.state.administrators.get(&user).map(|found| &found.value.public_key);
     let has_certificate =
         actor.administrator_key.as_ref().is_some_and(|key| !key.is_empty() && Some(key) == listed_key);
-    if view.state.level() < LEVEL {
-        return Err(not_committed(&ProposeError::Level { needed: LEVEL, level: view.state.level() }));
+    if !view.state.has(Feature::SignIns) {
+        return Err(not_committed(&ProposeError::Level {
+            needed: Feature::SignIns.level(),
+            level: view.state.level(),
+        }));
     }
     if is_invitation {
         actor.needs(Right::Administer)?;

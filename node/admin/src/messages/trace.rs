@@ -8,8 +8,9 @@ use std::sync::Arc;
 use futures_util::future::OptionFuture;
 use posthouse_client::messages::subject;
 use posthouse_core::queue::MessageState;
+use posthouse_policy::state::Feature;
 use posthouse_proto::rpc;
-use posthouse_proto::tracking::{RESCUE_LEVEL, merge};
+use posthouse_proto::tracking::merge;
 use posthouse_proto::v1::{self, MessageTraceReply, MessageTraceRequest, TracedMessage};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_storage::journal::{GapCause, Kind};
@@ -54,7 +55,7 @@ pub(crate) async fn trace(
     } else {
         of_journals(context, &request, filter.clone()).await?
     };
-    if view.state.level() < RESCUE_LEVEL {
+    if !view.state.has(Feature::MessageFilters) {
         reply.messages.retain(|message| matches_of_older_node(&filter, message));
     }
     // Pages are not cut, because each node continues after all its rows.

@@ -9,7 +9,7 @@ use posthouse_core::pki::{
 };
 use posthouse_core::tls::{Expiry, publish_expiry};
 use posthouse_policy::advice::{Remedy, Warning, WarningKind, command};
-use posthouse_policy::state::{ClusterState, StateView};
+use posthouse_policy::state::{ClusterState, Feature, StateView};
 use posthouse_proto::v1;
 use posthouse_runtime::client_tls::warning_time_ms;
 use posthouse_runtime::clock::rfc3339;
@@ -30,7 +30,7 @@ fn of_cluster(identities: &SeenIdentities, state: &ClusterState) -> BTreeMap<(Ki
             IdentityRole::Node => (Kind::Node, state.is_member(name, key)),
             IdentityRole::Front => (Kind::Front, state.is_front(name, key)),
             // A cluster of an older version does not list its administrator.
-            IdentityRole::Admin if state.level() < 2 => (Kind::Admin, true),
+            IdentityRole::Admin if !state.has(Feature::ListedAdministrators) => (Kind::Admin, true),
             IdentityRole::Admin => {
                 (Kind::Admin, state.administrators.values().any(|found| found.value.public_key == *key))
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_policy::advice::{Warning, WarningKind, command};
-use posthouse_policy::state::{Change, ClusterState, Disk, LOSSES_LEVEL, Loss};
+use posthouse_policy::state::{Change, ClusterState, Disk, Feature, Loss};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -88,7 +88,7 @@ pub(crate) async fn accept(
 /// Below the feature level, a loss could not be accepted.
 fn all(context: &Context, state: &ClusterState) -> Vec<Lost> {
     context.seen_disks.note_told(context.raft.take_told_disks());
-    if state.level() < LOSSES_LEVEL { Vec::new() } else { find(state, context.seen_disks.gone(state)) }
+    if !state.has(Feature::Losses) { Vec::new() } else { find(state, context.seen_disks.gone(state)) }
 }
 
 fn find(state: &ClusterState, gone: Vec<Seen>) -> Vec<Lost> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use posthouse_outbound::{LdapConnection, LdapError};
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::credential::{Directory, DirectoryKind, LdapUrl};
-use posthouse_policy::state::{ClusterState, StateView};
+use posthouse_policy::state::{ClusterState, Feature, StateView};
 use posthouse_runtime::clock::now_ms;
 use tokio::time::Instant;
 
@@ -22,8 +22,6 @@ const WINDOW_UNREAD: Duration = Duration::from_secs(24 * 3600);
 const SKEW_MS: i64 = 5 * 60 * 1000;
 /// Accounts with wrong passwords that a node remembers.
 const FAILING_ACCOUNTS_MAX: usize = 10_000;
-/// Older nodes do not know counts of wrong passwords.
-const SHARED_LEVEL: u32 = 4;
 
 /// By account and server: the wrong passwords that this node knows of, and for how long from when they count.
 pub(super) type Failures = HashMap<(String, String), (u32, Instant, Duration)>;
@@ -210,7 +208,7 @@ impl Directories {
         if failures.len() >= FAILING_ACCOUNTS_MAX {
             return;
         }
-        if bind.state.level() >= SHARED_LEVEL {
+        if bind.state.has(Feature::SharedLockouts) {
             self.0.counts.set_wrong_passwords(&key, count);
         }
         failures.extend((count > 0).then(|| (key, (count, Instant::now(), bind.lockout.window))));

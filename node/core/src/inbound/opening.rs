@@ -7,6 +7,7 @@ use std::time::Duration;
 use posthouse_policy::connector::{
     self, Principal, ProtocolLoggingLevel, ReceiveConnector, RemoteIpRange, effective_rights,
 };
+use posthouse_policy::state::Feature;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::smtp::session::{Limits, Offer, SessionConfig, SizeMode, TlsMode};
 use rustls::ServerConfig;
@@ -69,7 +70,7 @@ pub(super) fn session_config(shared: &Shared, opened: &Opened, has_certificate: 
     config.session_id.clone_from(&opened.session_id);
     let view = shared.view();
     // Version 0.1.0, to which a node can go back until level 2, would send such a message in clear text.
-    config.offer.require_tls = view.state.level() >= 2;
+    config.offer.require_tls = view.state.has(Feature::RequireTls);
     if let Some(domain) = view.state.default_domain(&opened.connector).map(str::to_owned) {
         (config.default_domain, config.completes_recipients) = (domain, true);
     }

@@ -4,15 +4,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use posthouse_policy::shadow::{Claim, Replacements, Standing, assignment_digest, deliverer_of};
-use posthouse_policy::state::ClusterState;
+use posthouse_policy::state::{ClusterState, Feature};
 use posthouse_proto::v1 as pb;
 use posthouse_storage::spool::{Examined, FoundRecord, MessageFate, MessageId, RecordKey, SpoolError};
 
 use super::peer::{Peer, within};
 use super::{Shared, wire};
 
-/// The first feature level at which every member gives receipts.
-const RECEIPTS_LEVEL: u32 = 3;
 /// Time for holders to tell a successor which messages have ended. Mostly the lost node does not answer, and mail waits.
 const ENDS_WAIT: Duration = Duration::from_millis(300);
 
@@ -183,7 +181,7 @@ pub(super) async fn ask(
         };
         let standings: Vec<Standing> = match reply.assignments {
             Some(_) => reply.standings.iter().map(|one| wire::read_standing(node, one)).collect(),
-            None if state.level() < RECEIPTS_LEVEL => ids.iter().map(known).collect(),
+            None if !state.has(Feature::Receipts) => ids.iter().map(known).collect(),
             None => return None,
         };
         let named = |index: usize| reply.standings.get(index).map(|one| one.replacements.clone()).unwrap_or_default();

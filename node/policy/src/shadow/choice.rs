@@ -1,7 +1,7 @@
 //! Chooses the node that gets the copies of a node's messages, and the one that takes its messages over.
 
 use crate::connector::ShadowPolicy;
-use crate::state::{ClusterState, Member, MemberState, ShadowPlacement};
+use crate::state::{ClusterState, Feature, Member, MemberState, ShadowPlacement};
 
 /// The label that names the site of a node.
 const SITE: &str = "site";
@@ -10,7 +10,8 @@ const SITE: &str = "site";
 #[must_use]
 pub fn wants_copies(state: &ClusterState) -> bool {
     let mut connectors = state.connectors.values().map(|found| &found.value);
-    state.level() >= 2 && connectors.any(|connector| connector.enabled && connector.shadow != ShadowPolicy::Off)
+    state.has(Feature::SecondCopies)
+        && connectors.any(|connector| connector.enabled && connector.shadow != ShadowPolicy::Off)
 }
 
 /// The next shadow of `primary`: the next member in the order of ids, so that each node gets the copies of about one other. A draining one only if no

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::choice::{choose_shadow, choose_successor, wants_copies};
-use crate::state::{Change, ClusterState, MemberState, TakeoverReason};
+use crate::state::{Change, ClusterState, Feature, MemberState, TakeoverReason};
 
 /// A shadow that is silent for less is probably restarting. Its copies are still there.
 const SHADOW_PATIENCE: Duration = Duration::from_secs(3);
@@ -50,7 +50,7 @@ pub fn has_lost_disk(state: &ClusterState, id: u64, spool_id: &str) -> bool {
 /// changed: a proposal that seems to have failed may still take effect. It goes on copying, and proposes when the
 /// deliveries that it had begun have ended and the shadow knows of them: the successor does not wait.
 pub fn primary_change(state: &ClusterState, facts: &PrimaryFacts<'_>) -> Option<Change> {
-    if state.level() < 2 || !state.members.contains_key(&facts.id) {
+    if !state.has(Feature::SecondCopies) || !state.members.contains_key(&facts.id) {
         return None;
     }
     let (primary, epoch, spool_id) = (facts.id, state.epoch_of(facts.id), facts.spool_id.to_owned());

@@ -35,6 +35,7 @@ use super::{
 };
 use crate::advice::{Warning, command};
 use crate::route::SendConnector;
+use crate::state::Feature;
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq)]
@@ -112,7 +113,7 @@ pub fn apply(state: &mut ClusterState, command: &Command, revision: u64) -> Appl
 
 /// Adds the audit record and deletes the oldest ones over the limit.
 fn record(state: &mut ClusterState, command: &Command, revision: u64, what: String) -> Vec<ObjectKey> {
-    let accepted_risk = command.accept_risk && state.level() >= 3;
+    let accepted_risk = command.accept_risk && state.has(Feature::NotedRisks);
     let audit = Arc::make_mut(&mut state.audit);
     let record = AuditRecord {
         revision,

@@ -23,6 +23,7 @@ use super::warnings::routes::warn_of_lost_routes;
 use super::{ClusterState, Command, ObjectKey, Refusal, kinds};
 use crate::address::RuleKey;
 use crate::advice::{Warning, command};
+use crate::state::Feature;
 
 /// Characters of the undone change in the audit record, so that undoing an undo again and again stays short.
 const UNDONE_CHARS_MAX: usize = 200;
@@ -86,7 +87,7 @@ pub(super) fn remember(
             }
             _ => true,
         });
-        if state.level() < 2 || kept.len() > HISTORY_OBJECTS_PER_CHANGE_MAX {
+        if !state.has(Feature::ReplacedObjects) || kept.len() > HISTORY_OBJECTS_PER_CHANGE_MAX {
             kept.clear();
             without_ranges_of.clear();
         }

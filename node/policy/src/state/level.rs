@@ -15,6 +15,86 @@ pub const LEVEL: u32 = 4;
 /// The level of clusters that have none in their state.
 pub(super) const FIRST: u32 = 1;
 
+/// Behaviour that begins with a level. The level of a change is in [`Change::level`], and that of a setting in its row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Messages have a second copy on another node.
+    SecondCopies,
+    /// The state has the keys of nodes and fronts.
+    IdentityKeys,
+    /// Only the administrators that the state lists have rights.
+    ListedAdministrators,
+    /// The id of a removed member is never given again, and a rebuilt cluster has a new generation.
+    UniqueMemberIds,
+    /// A voter beyond the limit joins as a learner, and an even number of voters gets a remark.
+    VoterRules,
+    /// The open-relay guard refuses ranges that contain a load balancer.
+    BalancerGuard,
+    /// The history keeps the objects that a change has replaced.
+    ReplacedObjects,
+    /// A smart host on port 465 gets TLS at once.
+    TlsOnConnect,
+    /// The SMTP extension of RFC 8689 is offered.
+    RequireTls,
+    /// People sign in to the console.
+    SignIns,
+    /// Every member deletes a copy only on a receipt for its message.
+    Receipts,
+    /// Failed messages are kept.
+    KeptMessages,
+    /// The state keeps the names of removed machines.
+    RemovedNames,
+    /// The history notes an override of the open-relay guard.
+    NotedRisks,
+    /// The state has records of lost disks.
+    Losses,
+    /// No node can go back to a version without journals.
+    Journals,
+    /// All nodes know `deliver_to`, and each filter for the queue and for tracking. An older node would ignore these
+    /// fields, and so act on other messages or addresses.
+    MessageFilters,
+    /// The secret of an alert may have headers. Older nodes take the whole secret for the URL.
+    AlertHeaders,
+    /// Members tell each other their counts of wrong passwords.
+    SharedLockouts,
+    /// A change of the OpenID settings withdraws roles.
+    WithdrawnRoles,
+    /// The history says that an administrator was disabled or enabled.
+    NotedDisabling,
+}
+
+impl Feature {
+    /// The first level that has it.
+    #[must_use]
+    pub const fn level(self) -> u32 {
+        match self {
+            Self::SecondCopies
+            | Self::IdentityKeys
+            | Self::ListedAdministrators
+            | Self::UniqueMemberIds
+            | Self::VoterRules
+            | Self::BalancerGuard
+            | Self::ReplacedObjects
+            | Self::TlsOnConnect
+            | Self::RequireTls => 2,
+            Self::SignIns | Self::Receipts | Self::KeptMessages | Self::RemovedNames | Self::NotedRisks => 3,
+            Self::Losses
+            | Self::Journals
+            | Self::MessageFilters
+            | Self::AlertHeaders
+            | Self::SharedLockouts
+            | Self::WithdrawnRoles
+            | Self::NotedDisabling => 4,
+        }
+    }
+
+    /// Whether a cluster of this level has it.
+    #[must_use]
+    pub const fn is_in(self, level: u32) -> bool {
+        level >= self.level()
+    }
+}
+
 /// What each level adds, for administrators.
 const FEATURES: [(u32, &str); 3] = [
     (2, "removing, replacing and restoring nodes, administrators with roles, renewal of identities, DKIM"),
@@ -47,6 +127,12 @@ impl ClusterState {
     #[must_use]
     pub fn level(&self) -> u32 {
         self.facts.as_ref().map_or(FIRST, |facts| facts.level)
+    }
+
+    /// Whether all members of this cluster support it.
+    #[must_use]
+    pub fn has(&self, feature: Feature) -> bool {
+        feature.is_in(self.level())
     }
 
     /// Whether `change` may be proposed: every member can apply it.

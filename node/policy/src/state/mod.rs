@@ -35,7 +35,7 @@ pub use changes::address_maps::{ADDRESS_RULES_MAX, RULES_OF_CHANGE_MAX};
 pub use changes::authority::NewAuthority;
 pub use changes::connectors::{ALLOWLIST_ENTRIES_MAX, CONNECTORS_MAX};
 pub use changes::dkim::{DkimDomain, DkimKey};
-pub use changes::losses::{Disk, LOSSES_LEVEL, Loss, Losses};
+pub use changes::losses::{Disk, Loss, Losses};
 pub use changes::many_connectors::{CONNECTORS_OF_CHANGE_MAX, ChangePart};
 pub use changes::members::VOTERS_MAX;
 pub use changes::queue_rules::{QUEUE_RULE_LASTS_MAX_MS, QUEUE_RULES_MAX};
@@ -54,7 +54,7 @@ pub use history::{
 pub use kinds::alerts::{OPEN_WARNINGS_MAX, OpenWarnings};
 pub use kinds::directories::{AccountChanges, CachedAccount, Reading};
 pub use kinds::{ClusterState, ObjectKey, ObjectKind, Resealed, SecretName};
-pub use level::{LEVEL, features_after};
+pub use level::{Feature, LEVEL, features_after};
 pub use objects::{
     AcceptedDomain, Administrator, AdministratorRole, AllowlistEntry, AuditRecord, Certificate, ClusterFacts,
     FrontMember, FrontSigningKey, JoinRole, JoinToken, MEMBER_WEIGHT_DEFAULT, MachineKind, Member, MemberRole,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::changes::shadow::forget_removed_members;
 use super::{AuditRecord, ClusterState, Member, Versioned};
+use crate::state::Feature;
 
 impl ClusterState {
     /// This state with `member` as the only node, as of the revision in `record`. The new generation shuts out the
@@ -16,7 +17,7 @@ impl ClusterState {
         if let Some(facts) = &mut state.facts {
             let facts = Arc::make_mut(facts);
             facts.next_node_id = facts.next_node_id.max(member.id + 1);
-            if facts.level >= 2 {
+            if Feature::UniqueMemberIds.is_in(facts.level) {
                 facts.generation += 1;
             }
         }

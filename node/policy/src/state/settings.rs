@@ -20,6 +20,7 @@ use crate::route::HttpProxy;
 use crate::setting::Group::{Addresses, Administrators, Availability, BackPressure, General, Security};
 use crate::setting::Kind::{self, Address, List, Number, Switch, Text};
 use crate::setting::{Field, Record, Word, parsed, row, settings};
+use crate::state::Feature;
 
 /// Enough for the printers of a site in several /24 networks. A /16 is more often a mistake than intended.
 pub const RELAY_ADDRESSES_MAX_DEFAULT: u64 = 4096;
@@ -214,7 +215,7 @@ impl ClusterState {
     /// Whether messages that fail are kept. Nodes of older levels would never delete them.
     #[must_use]
     pub fn keeps_failed(&self) -> bool {
-        self.level() >= 3 && self.settings.keep_failed_hours > 0
+        self.has(Feature::KeptMessages) && self.settings.keep_failed_hours > 0
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use posthouse_admin::Context;
 use posthouse_core::pki::Identity;
 use posthouse_policy::connector::RemoteIpRange;
-use posthouse_policy::state::{Change, Command, KeyHolder, Member, MemberService, Outcome};
+use posthouse_policy::state::{Change, Command, Feature, KeyHolder, Member, MemberService, Outcome};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::Scope;
 use tokio::time::Instant;
@@ -32,7 +32,7 @@ impl Node {
             loop {
                 let view = Arc::clone(&views.borrow_and_update());
                 // A cluster that was created by an older version does not have the keys yet.
-                let lacks_key = view.state.level() >= 2
+                let lacks_key = view.state.has(Feature::IdentityKeys)
                     && view.state.members.get(&id).is_some_and(|found| !found.value.public_keys.contains(&key));
                 let differs = view.state.members.get(&id).is_some_and(|found| {
                     let Member { rpc_address: rpc, services: known, version: v, http_address: http, .. } = &found.value;

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use jiff::Unit;
+use posthouse_policy::state::Feature;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_runtime::tick::tick;
@@ -23,8 +24,6 @@ const MINUTE: Duration = Duration::from_secs(60);
 const SHED_BYTES_MIN: u64 = 256 << 10;
 /// Each search for old entries passes the tombstones of the entries before them.
 const TOMBSTONES_MAX: usize = 50_000;
-/// From this feature level on, no node can go back to a version without journals.
-const LEVEL: u32 = 4;
 
 /// Deletes by size each second, and by age each minute.
 pub(super) async fn prune(journal: Arc<Journal>) {
@@ -79,7 +78,7 @@ impl Pruner {
                 sweep_cache(&self.journal).await?;
             }
         }
-        if self.journal.view().state.level() >= LEVEL {
+        if self.journal.view().state.has(Feature::Journals) {
             let imported = self.journal.deps.data_dir.join(import::IMPORTED);
             let _ = run_blocking(move || std::fs::remove_dir_all(imported)).await;
         }

@@ -2,6 +2,7 @@
 
 use super::sign_ins;
 use crate::advice::{Warning, WarningKind};
+use crate::state::Feature;
 use crate::state::apply::{Done, check_put, delete as delete_object, one, put as put_object};
 use crate::state::refusals::invalid;
 use crate::state::{
@@ -32,7 +33,8 @@ pub(in crate::state) fn put(
     // The certificate before may be lost, and its finder signed in.
     let has_new_key = found.is_some_and(|found| found.value.public_key != administrator.public_key);
     // Nodes of all versions must write the same words.
-    let is_switched = state.level() >= 4 && found.is_some_and(|found| found.value.disabled != administrator.disabled);
+    let is_switched =
+        state.has(Feature::NotedDisabling) && found.is_some_and(|found| found.value.disabled != administrator.disabled);
     let verb = match administrator.disabled {
         _ if create => "added",
         true if is_switched => "disabled",
@@ -60,7 +62,7 @@ pub(in crate::state) fn delete(state: &mut ClusterState, command: &Command, name
 /// Withdraws the roles that may rest on the settings `before`, whichever change has replaced these settings.
 pub(in crate::state) fn withdraw_roles(state: &mut ClusterState, before: &Settings, revision: u64) -> Vec<ObjectKey> {
     let now = &state.settings;
-    if state.level() < 4 || now.revision == before.revision {
+    if !state.has(Feature::WithdrawnRoles) || now.revision == before.revision {
         return Vec::new();
     }
     let source = |one: &Settings| [&one.oidc_issuer, &one.oidc_client_id, &one.oidc_role_claim].map(String::clone);

@@ -11,6 +11,7 @@ use crate::connector::{
 };
 use crate::credential::Credential;
 use crate::route::SendConnector;
+use crate::state::Feature;
 use crate::state::apply::{Done, audited, check_put, check_revision, delete, put};
 use crate::state::refusals::{denied, invalid, missing_from, not_found};
 use crate::state::warnings::logins::warn_of_unencrypted_logins;
@@ -387,7 +388,7 @@ fn guard_ranges(
 ) -> Result<Vec<Warning>, Refusal> {
     let limit = u128::from(state.settings.relay_addresses_max);
     // Nodes of 0.1.0 do not refuse these, and all members of a cluster must decide alike.
-    let balancers = if state.level() >= 2 { balancers(state) } else { Vec::new() };
+    let balancers = if state.has(Feature::BalancerGuard) { balancers(state) } else { Vec::new() };
     match connector::open_relay_guard(connector, ranges, &own_addresses(state), &balancers, limit) {
         Ok(()) => Ok(Vec::new()),
         Err(refused) if command.accept_risk && !command.reason.is_empty() => {

@@ -9,11 +9,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::shadow::{ShadowAssignment, change_all};
+use crate::state::Feature;
 use crate::state::apply::{Done, one};
 use crate::state::{ClusterState, ObjectKey};
 
-/// The first feature level with these records.
-pub const LOSSES_LEVEL: u32 = 4;
 /// Most entries in each list; the oldest is forgotten.
 const LOSSES_MAX: usize = 128;
 
@@ -85,7 +84,7 @@ pub(super) fn note_lost_disks(
     (revision, at_ms): (u64, i64),
     disks: &[Disk],
 ) -> Vec<ObjectKey> {
-    if state.level() < LOSSES_LEVEL {
+    if !state.has(Feature::Losses) {
         return Vec::new();
     }
     let (before, mut losses) = (state.clone(), Vec::new());
@@ -215,7 +214,7 @@ mod tests {
             (vec![take_over(1, 2, Silent), remove(1), finish, remove(2)], None),
             (vec![take_over(1, 2, NewSpool), remove(1)], None),
         ] {
-            let state = ring_after(LOSSES_LEVEL, &changes);
+            let state = ring_after(Feature::Losses.level(), &changes);
             let found: Vec<_> = state
                 .losses()
                 .map(|loss| (&*loss.primary.name, &*loss.primary.spool_id, &*loss.holder.spool_id, loss.is_taken_over))
@@ -227,7 +226,7 @@ mod tests {
 
     #[test]
     fn a_rebuilt_cluster_records_its_losses() {
-        let state = ring_after(LOSSES_LEVEL, &[]);
+        let state = ring_after(Feature::Losses.level(), &[]);
         let record = (**state.audit.values().next_back().unwrap()).clone();
         let rebuilt = state.rebuilt_with(state.members[&3].value.clone(), record);
         let mut lost: Vec<&str> = rebuilt.losses().map(|loss| loss.primary.name.as_str()).collect();
@@ -237,7 +236,7 @@ mod tests {
 
     #[test]
     fn a_loss_is_settled_once() {
-        let mut state = ring_after(LOSSES_LEVEL, &[remove(1), remove(2)]);
+        let mut state = ring_after(Feature::Losses.level(), &[remove(1), remove(2)]);
         let disk = state.losses().next().unwrap().primary.clone();
         let accept = Change::SettleLosses { disks: vec![disk.clone()], is_accepted: true };
         assert!(matches!(run(&mut state, 50, accept.clone()), Outcome::Applied { changed: true, .. }));
@@ -249,7 +248,7 @@ mod tests {
     #[test]
     fn level_3_stores_nothing_of_it() {
         let changes = [remove(3), take_over(3, 4, TakeoverReason::Removed), remove(1), remove(2)];
-        let state = ring_after(LOSSES_LEVEL - 1, &changes);
+        let state = ring_after(Feature::Losses.level() - 1, &changes);
         for key in state.object_keys() {
             let stored = String::from_utf8_lossy(&state.encode_object(&key).unwrap()).into_owned();
             assert!(!stored.contains("\"lost_") && !stored.contains("\"losses"), "{stored}");

@@ -7,6 +7,7 @@ use super::connectors::{refuse_addresses_that_relay, warn_of_addresses_that_rela
 use super::removed;
 use super::shadow::forget_removed_members;
 use crate::advice::{Warning, command};
+use crate::state::Feature;
 use crate::state::apply::{Done, check_revision, each_once, one, put};
 use crate::state::refusals::{denied, invalid, not_found, token_refused, uninitialised};
 use crate::state::{
@@ -113,7 +114,7 @@ pub(in crate::state) fn add_member(
     }
     let mut role = if role == JoinRole::Voter { MemberRole::Voter } else { MemberRole::Learner };
     let mut warnings = Vec::new();
-    if state.level() >= 2 && role == MemberRole::Voter && voters(state) >= VOTERS_MAX {
+    if state.has(Feature::VoterRules) && role == MemberRole::Voter && voters(state) >= VOTERS_MAX {
         role = MemberRole::Learner;
         warnings.push(Warning::remark(format!(
             "\"{name}\" joined as a learner, because the cluster has {VOTERS_MAX} voters"
@@ -121,7 +122,7 @@ pub(in crate::state) fn add_member(
     }
     let Some(facts) = &state.facts else { return Err(uninitialised()) };
     let mut facts = (**facts).clone();
-    if facts.level >= 2 {
+    if Feature::UniqueMemberIds.is_in(facts.level) {
         facts.next_node_id = next_id(state, facts.next_node_id);
     }
     let id = facts.next_node_id;
@@ -129,7 +130,7 @@ pub(in crate::state) fn add_member(
     state.facts = Some(Arc::new(facts));
     let mut labels = replaced.as_ref().map(|replaced| replaced.labels.clone()).unwrap_or_default();
     // Or the next drain would count as finished at once. Older versions keep the label, and all states must be equal.
-    if state.level() >= crate::state::LOSSES_LEVEL {
+    if state.has(Feature::Losses) {
         labels.remove(Member::MOVE_QUEUE);
     }
     let member = Member {
@@ -183,7 +184,7 @@ fn voters(state: &ClusterState) -> usize {
 /// An even number of voters survives no more failures than one fewer. Two are normal while a cluster grows.
 fn warn_of_even_voters(state: &ClusterState) -> Option<Warning> {
     let voters = voters(state);
-    (state.level() >= 2 && voters > 2 && voters.is_multiple_of(2)).then(|| {
+    (state.has(Feature::VoterRules) && voters > 2 && voters.is_multiple_of(2)).then(|| {
         Warning::remark(format!("{voters} voters survive no more failures than {}", voters - 1))
             .remedy("add one, or make one a learner", command!("posthousectl node set NAME --role learner"))
     })

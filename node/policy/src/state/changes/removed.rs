@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::advice::command;
+use crate::state::Feature;
 use crate::state::apply::{Done, one};
 use crate::state::refusals::denied;
 use crate::state::{ClusterState, MachineKind, ObjectKey, Refusal};
@@ -20,7 +21,8 @@ impl ClusterState {
 
 /// Notes a removal. Returns the key of what has changed.
 pub(in crate::state) fn keep_out(state: &mut ClusterState, kind: MachineKind, name: &str) -> Option<ObjectKey> {
-    let removed = &mut Arc::make_mut(state.facts.as_mut().filter(|facts| facts.level >= 3)?).removed;
+    let removed =
+        &mut Arc::make_mut(state.facts.as_mut().filter(|facts| Feature::RemovedNames.is_in(facts.level))?).removed;
     if removed.len() >= REMOVED_NAMES_MAX {
         removed.remove(0);
     }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::losses::{Disk, LOSSES_LEVEL, note_lost_disks};
+use super::losses::{Disk, note_lost_disks};
+use crate::state::Feature;
 use crate::state::apply::{Done, check_revision, each_once, one, put};
 use crate::state::refusals::outdated;
 use crate::state::{ClusterState, Command, ObjectKey, Refusal};
@@ -327,13 +328,13 @@ pub(in crate::state) fn start_takeover(
     }
     // A node that was removed cannot return to end what it had begun to take over. A node with a new spool ends nothing
     // before this takeover.
-    let is_needed = reason == TakeoverReason::NewSpool && state.level() >= LOSSES_LEVEL;
+    let is_needed = reason == TakeoverReason::NewSpool && state.has(Feature::Losses);
     if lost.takeovers.len() >= TAKEOVERS_MAX && state.members.contains_key(&primary) && !is_needed {
         return Err(outdated(format!("{TAKEOVERS_MAX} takeovers of {} are not finished", state.node_name(primary))));
     }
     let (is_member, is_new_spool) = (state.members.contains_key(&primary), reason == TakeoverReason::NewSpool);
     let mut touched = if is_new_spool { lose_spool(state, command, revision, &mut lost) } else { Vec::new() };
-    let is_gone = (is_new_spool || !is_member) && state.level() >= LOSSES_LEVEL;
+    let is_gone = (is_new_spool || !is_member) && state.has(Feature::Losses);
     let lost_holder = lost.lost_holder.take();
     let lost_disk = if is_gone { Some(Disk::of(state, &lost)) } else { lost_holder };
     let mut other_holders: BTreeSet<u64> = lost.holders().filter(|holder| *holder != successor).collect();
@@ -400,7 +401,7 @@ pub(in crate::state) fn forget_removed_members(
     (revision, at_ms): (u64, i64),
     removed: &[(u64, &str)],
 ) -> Vec<ObjectKey> {
-    let (members, keeps_names) = (Arc::clone(&state.members), state.level() >= 3);
+    let (members, keeps_names) = (Arc::clone(&state.members), state.has(Feature::RemovedNames));
     let is_member = |id: &u64| members.contains_key(id);
     let disk = |(node_id, name): &(u64, &str)| {
         let spool_id = state.shadow_assignment(*node_id).map(|found| found.spool_id.clone()).unwrap_or_default();
