@@ -8,6 +8,7 @@ pub mod queue;
 pub mod rpc;
 pub mod schema;
 pub mod tracking;
+pub mod words;
 
 /// Version 1 of every contract. Fields are added, never reused.
 pub mod v1 {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::v1::{LetterFilter, MessageTraceReply, MessageTraceRequest, QueueRequest, TracedMessage};
+use crate::words::MessageEvent;
 
 impl LetterFilter {
     /// Whether it has a field that needs `Feature::MessageFilters`.
@@ -57,7 +58,7 @@ pub fn merge(messages: Vec<TracedMessage>) -> Vec<TracedMessage> {
 
 /// When the node took the message over; `None` for the node that accepted it. Times sort as text.
 fn taken_over_at(part: &TracedMessage) -> Option<&str> {
-    part.events.iter().filter(|event| event.event == "taken_over").map(|event| event.time.as_str()).max()
+    part.events.iter().filter(|event| event.event() == MessageEvent::TakenOver).map(|event| event.time.as_str()).max()
 }
 
 fn join(mut parts: Vec<TracedMessage>) -> Option<TracedMessage> {
@@ -66,9 +67,9 @@ fn join(mut parts: Vec<TracedMessage>) -> Option<TracedMessage> {
     let mut whole = parts.next()?;
     for part in parts {
         // The first part tells when and where it was accepted, the last one what became of it.
-        let has_begin = whole.events.iter().any(|event| event.event == "accepted");
+        let has_begin = whole.events.iter().any(|event| event.event() == MessageEvent::Accepted);
         for event in part.events {
-            if !(has_begin && event.event == "accepted" || whole.events.contains(&event)) {
+            if !(has_begin && event.event() == MessageEvent::Accepted || whole.events.contains(&event)) {
                 whole.events.push(event);
             }
         }

@@ -12,6 +12,7 @@ use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     AuditRecord, HistoryDiffReply, HistoryDiffRequest, ListAuditRequest, RollbackRequest, UndoRequest,
 };
+use posthouse_proto::words::ObjectChange;
 
 use super::shared::noun::{Noun, suggest};
 use super::{connector, route};
@@ -235,9 +236,9 @@ fn print(console: &Console, schema: &str, reply: &HistoryDiffReply) -> Result<()
 fn describe(reply: &HistoryDiffReply) -> String {
     let mut text = String::new();
     for object in &reply.objects {
-        let mark = match object.change.as_str() {
-            "created" => '+',
-            "deleted" => '-',
+        let mark = match object.change() {
+            ObjectChange::Created => '+',
+            ObjectChange::Deleted => '-',
             _ => '~',
         };
         text.push_str(&format!("{mark} {}\n", object.object));
@@ -258,9 +259,9 @@ fn describe(reply: &HistoryDiffReply) -> String {
 /// The changes that take these back.
 fn undone(mut reply: HistoryDiffReply) -> HistoryDiffReply {
     for object in &mut reply.objects {
-        object.change = match object.change.as_str() {
-            "created" => "deleted".to_owned(),
-            "deleted" => "created".to_owned(),
+        object.change = match object.change() {
+            ObjectChange::Created => ObjectChange::Deleted.into(),
+            ObjectChange::Deleted => ObjectChange::Created.into(),
             _ => continue,
         };
     }

@@ -6,6 +6,7 @@ use posthouse_client::parse::grouped;
 use posthouse_client::status::{copies, front_trouble, node_state, taking_over};
 use posthouse_client::words::ago;
 use posthouse_proto::v1::{self, CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member};
+use posthouse_proto::words::LocalState;
 
 use super::front;
 use super::shared::{local, risks};
@@ -50,7 +51,7 @@ pub(crate) async fn run(args: StatusArgs, console: &Console) -> Result<Exit, Fai
         // A node of an older version may not have this call; then the cluster's status is enough.
         if let Ok(Ok(reply)) = tokio::time::timeout(timeout, process.local_status(request)).await {
             let reply = reply.into_inner();
-            if reply.kind == "front" || reply.state != "member" {
+            if reply.kind == "front" || reply.state() != LocalState::Member {
                 return local::print_status(console, &reply);
             }
         }

@@ -31,6 +31,7 @@ mod setup;
 mod status;
 mod trial;
 mod verdict;
+mod words;
 mod write;
 
 use posthouse_proto::problem::Exit;

@@ -1,6 +1,7 @@
 //! Parts of warnings and remedies that several subjects and the status use.
 
 use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
+use posthouse_proto::words::SingleCause;
 
 /// A risk always has its cause.
 pub(crate) fn mail_risk(kind: WarningKind, summary: impl AsRef<str>, cause: impl AsRef<str>) -> Warning {
@@ -30,31 +31,25 @@ pub(crate) fn listed(names: &[&str]) -> String {
 }
 
 /// Why no other node has all messages of this one, and the command that helps with its condition.
-pub(crate) fn single_words(cause: &str, shadow: &str) -> (String, String, CommandLine) {
+pub(crate) fn single_words(cause: SingleCause, shadow: &str) -> (String, String, CommandLine) {
     let anywhere = String::new();
     match cause {
-        "no_quorum" => {
+        SingleCause::NoQuorum => {
             let why = "without a quorum no other node gets the second copy".to_owned();
             (why, anywhere, command!("posthousectl cluster status"))
         }
-        "no_node" => {
+        SingleCause::NoNode => {
             ("no other node can store the second copy".to_owned(), anywhere, command!("posthousectl node list"))
         }
-        "no_room" => {
+        SingleCause::NoRoom => {
             (format!("{shadow} has no room for the second copy"), format!("make room on {shadow}"), command!("df -h"))
         }
-        "catching_up" => {
+        SingleCause::CatchingUp => {
             (format!("{shadow} is still getting the second copies"), anywhere, command!("posthousectl status -w"))
         }
-        "not_connected" => {
-            let why = format!("{shadow} runs, and the connection for the second copies is not open");
-            (
-                why,
-                format!("if that lasts, check the network and the disk of {shadow}"),
-                command!("posthousectl node show", shadow),
-            )
+        SingleCause::NoAnswer | SingleCause::Other => {
+            (format!("{shadow} does not answer"), format!("on {shadow}"), start_node())
         }
-        _ => (format!("{shadow} does not answer"), format!("on {shadow}"), start_node()),
     }
 }
 

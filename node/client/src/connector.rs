@@ -2,6 +2,7 @@
 
 use posthouse_policy::connector::{Right, Rights};
 use posthouse_proto::v1::{Connector, StringList};
+use posthouse_proto::words::RelayScope;
 
 use crate::parse::grouped;
 use crate::shortcuts::{has, offers_login};
@@ -53,7 +54,7 @@ pub fn auth_word(connector: &Connector) -> &'static str {
     if !offers_login(values(&connector.auth_mechanism)) {
         return "-";
     }
-    if connector.relay == "none" { "required" } else { "optional" }
+    if connector.relay() == RelayScope::None { "required" } else { "optional" }
 }
 
 pub fn tls_word(connector: &Connector) -> &'static str {

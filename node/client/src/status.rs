@@ -1,29 +1,30 @@
 //! Verdicts on nodes, fronts and second copies.
 
 use posthouse_proto::v1::{ClusterStatusReply, Front, MailRisk, Member, Takeover};
+use posthouse_proto::words::{NodeState, RiskEffect};
 
 use crate::parse::grouped;
 use crate::words::{Tone, or_dash};
 
 /// What a risk means for mail.
 pub fn effect_words(risk: &MailRisk) -> &'static str {
-    match risk.effect.as_str() {
-        "refused" => "mail is refused",
-        "waits" => "mail waits",
+    match risk.effect() {
+        RiskEffect::Refused => "mail is refused",
+        RiskEffect::Waits => "mail waits",
         _ => "mail is at risk",
     }
 }
 
 /// Whether a node accepts messages.
 pub fn node_state(member: &Member) -> (Tone, &str) {
-    match (member.reachable, member.state.as_str(), member.ready) {
+    match (member.reachable, member.state(), member.ready) {
         (false, ..) if !member.other_cluster_id.is_empty() => (Tone::Bad, "other cluster"),
         (false, ..) if member.has_other_disk => (Tone::Bad, "other disk"),
         (false, ..) => (Tone::Bad, "unreachable"),
-        (true, "active", true) if !member.refused_fronts.is_empty() => (Tone::Bad, "unusable"),
-        (true, "active", true) => (Tone::Good, "serving"),
-        (true, "active", false) => (Tone::Bad, "not ready"),
-        (true, state, _) => (Tone::Warning, state),
+        (true, NodeState::Active, true) if !member.refused_fronts.is_empty() => (Tone::Bad, "unusable"),
+        (true, NodeState::Active, true) => (Tone::Good, "serving"),
+        (true, NodeState::Active, false) => (Tone::Bad, "not ready"),
+        (true, ..) => (Tone::Warning, &member.state),
     }
 }
 
@@ -52,7 +53,7 @@ pub fn taking_over(takeover: &Takeover) -> String {
 pub fn front_state(front: &Front) -> (Tone, &str) {
     match &front.report {
         _ if !front.shut_out.is_empty() => (Tone::Bad, "refused by nodes"),
-        _ if front.state != "active" => (Tone::Warning, front.state.as_str()),
+        _ if front.state() != NodeState::Active => (Tone::Warning, front.state.as_str()),
         None => (Tone::Bad, "no report"),
         Some(report) if report.ready => (Tone::Good, "ready"),
         Some(_) => (Tone::Bad, "not ready"),

@@ -3,6 +3,7 @@
 
 use posthouse_policy::state::AdministratorRole;
 use posthouse_proto::v1;
+use posthouse_proto::words::{AccessState, StepState};
 
 pub(crate) const STEP: &str = "basics";
 
@@ -15,8 +16,9 @@ pub(crate) struct Basics {
 
 impl Basics {
     pub(crate) fn of(visitor: &v1::Visitor, people: &[v1::Administrator], settings: &v1::ListSettingsReply) -> Self {
-        let mut admins =
-            people.iter().filter(|one| one.role == AdministratorRole::Admin.as_str() && one.state == "active");
+        let mut admins = people
+            .iter()
+            .filter(|one| one.role == AdministratorRole::Admin.as_str() && one.state() == AccessState::Active);
         let postmaster = settings.settings.iter().find(|one| one.key == "postmaster");
         Self {
             needs_administrator: visitor.has_passwords && !admins.any(|admin| admin.has_password || admin.has_oidc),
@@ -28,12 +30,12 @@ impl Basics {
     pub(crate) fn step(&self) -> v1::SetupStep {
         let Self { needs_administrator, time_zone, postmaster } = self;
         let (state, evidence) = if *needs_administrator {
-            ("open", "No admin has a password, so the next sign-in would need a shell".to_owned())
+            (StepState::Open, "No admin has a password, so the next sign-in would need a shell".to_owned())
         } else if postmaster.is_empty() {
-            ("open", format!("No postmaster is set; times are in {time_zone}"))
+            (StepState::Open, format!("No postmaster is set; times are in {time_zone}"))
         } else {
-            ("done", format!("The postmaster is {postmaster}; times are in {time_zone}"))
+            (StepState::Done, format!("The postmaster is {postmaster}; times are in {time_zone}"))
         };
-        v1::SetupStep { name: STEP.to_owned(), state: state.to_owned(), evidence, ..Default::default() }
+        v1::SetupStep { name: STEP.to_owned(), state: state.into(), evidence, ..Default::default() }
     }
 }

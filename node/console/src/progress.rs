@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use posthouse_proto::v1;
+use posthouse_proto::words::StepState;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
@@ -25,7 +26,8 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub(crate) fn of(reply: &v1::SetupStatusReply) -> Self {
-        let [done, open] = ["done", "open"].map(|state| reply.steps.iter().filter(|step| step.state == state).count());
+        let [done, open] = [StepState::Done, StepState::Open]
+            .map(|state| reply.steps.iter().filter(|step| step.state() == state).count());
         Self { done, needed: done + open }
     }
 

@@ -18,6 +18,7 @@ use posthouse_front::{
 use posthouse_policy::state::MachineKind;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, front_peers_server::FrontPeersServer, local_server::LocalServer};
+use posthouse_proto::words::LocalState;
 use posthouse_runtime::hosts::Hosts;
 use posthouse_runtime::join_section::JoinSection;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
@@ -285,7 +286,7 @@ impl Lifecycle for Front {
         let joined = self.joined.borrow().clone();
         v1::LocalStatusReply {
             name: self.config.front.name.clone(),
-            state: if joined.is_some() { "member" } else { "uninitialised" }.to_owned(),
+            state: if joined.is_some() { LocalState::Member } else { LocalState::Uninitialised }.into(),
             cluster: joined.as_ref().map(|identity| identity.cluster.clone()).unwrap_or_default(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             next_step: if joined.is_some() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use posthouse_proto::rpc::{self, AdminClient};
 use posthouse_proto::v1::{self, local_client::LocalClient};
+use posthouse_proto::words::LocalState;
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
 
@@ -38,7 +39,7 @@ impl Process {
     pub(super) async fn wait_until_member(&mut self) -> Result<v1::LocalStatusReply> {
         wait_for(JOIN_TIMEOUT, async || {
             let status = self.local_status().await?;
-            if status.state == "member" {
+            if status.state() == LocalState::Member {
                 return Ok(status);
             }
             let what = format!("{} {} is not in the cluster", status.kind, status.name);

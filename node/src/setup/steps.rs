@@ -9,6 +9,7 @@ use posthouse_core::pki::{Identity, random, sha256_hex};
 use posthouse_policy::advice::command;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
+use posthouse_proto::words::LocalState;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -178,7 +179,7 @@ pub(super) async fn start_front(plan: &mut Plan, node: &mut Process, report: &Re
 
 async fn node_must_not_be_removed(node: &mut Process) -> Result<()> {
     wait_for(LEAVE_TIMEOUT, async || match node.local_status().await {
-        Ok(status) if status.state == "removed" => {
+        Ok(status) if status.state() == LocalState::Removed => {
             let fix = format!(
                 "to let it join again, on another machine: {}",
                 command!("posthousectl node allow", status.name)

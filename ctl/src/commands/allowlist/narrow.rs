@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use posthouse_client::parse::{self, Expiry};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{NarrowAllowlistEntryReply, NarrowAllowlistEntryRequest, NarrowedAddress};
+use posthouse_proto::words::NarrowResult;
 use serde_json::json;
 
 use crate::client::Client;
@@ -125,7 +126,7 @@ async fn call(
 }
 
 fn kept(reply: &NarrowAllowlistEntryReply) -> String {
-    match reply.addresses.iter().filter(|address| address.result == "kept").count() {
+    match reply.addresses.iter().filter(|address| address.result() == NarrowResult::Kept).count() {
         1 => "1 address".to_owned(),
         count => format!("{count} addresses"),
     }
@@ -134,12 +135,12 @@ fn kept(reply: &NarrowAllowlistEntryReply) -> String {
 fn show(console: &Console, reply: &NarrowAllowlistEntryReply) -> Result<(), Failure> {
     let mut rows = Rows::new(&["ADDRESS", "NAME", "LAST SENT", "OUTSIDE", "RESULT"]);
     for NarrowedAddress { address, helo, last_sent, last_outside, result } in &reply.addresses {
-        let result = match result.as_str() {
-            "kept" => Cell::toned(Tone::Good, "kept"),
-            "inside_only" => Cell::toned(Tone::Warning, "dropped: sent inside only"),
-            "shared" => Cell::toned(Tone::Bad, "dropped: many devices"),
-            "moved" => "has another range".into(),
-            other => other.into(),
+        let result = match NarrowResult::of(result) {
+            NarrowResult::Kept => Cell::toned(Tone::Good, "kept"),
+            NarrowResult::InsideOnly => Cell::toned(Tone::Warning, "dropped: sent inside only"),
+            NarrowResult::Shared => Cell::toned(Tone::Bad, "dropped: many devices"),
+            NarrowResult::Moved => "has another range".into(),
+            NarrowResult::Other => result.as_str().into(),
         };
         rows.push([
             address.as_str().into(),

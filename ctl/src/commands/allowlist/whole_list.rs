@@ -5,6 +5,7 @@ use posthouse_policy::advice::Warning;
 use posthouse_policy::connector::{GrantedRight, PermissionGroup, ReceiveConnector, RemoteIpRange, open_relay_guard};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListAllowlistEntriesRequest, ListRequest};
+use posthouse_proto::words::RelayScope;
 
 use crate::client::Client;
 use crate::commands::connector::lookup;
@@ -22,7 +23,8 @@ pub(super) async fn guard(
     accept_risk: bool,
 ) -> Result<Option<Warning>, Failure> {
     let connectors = lookup::connectors(client).await?.connectors;
-    let is_relaying = connectors.iter().any(|connector| connector.name == name && connector.relay == "external");
+    let is_relaying =
+        connectors.iter().any(|connector| connector.name == name && connector.relay() == RelayScope::External);
     let settings = client.read(rpc::ListSettings, &ListRequest::default()).await?.settings;
     let limit = settings.iter().find(|setting| setting.key == "relay_addresses_max");
     let Some(limit) = limit.and_then(|limit| limit.value.parse().ok()).filter(|_| is_relaying) else { return Ok(None) };

@@ -3,6 +3,7 @@
 use clap::Args;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{ConnectorOverlapsRequest, ExplainIpRequest};
+use posthouse_proto::words::Decision;
 
 use super::lookup::{CONNECTOR, find, names};
 use super::words::{bind_words, values};
@@ -95,7 +96,7 @@ pub(crate) async fn test(args: TestArgs, console: &Console) -> Result<Exit, Fail
             output::note(&format!("! {} gets {other}, not \"{}\"", request.ip, args.name));
         }
     }
-    Ok(if takes && reply.verdict == "accept" { Exit::Done } else { Exit::No })
+    Ok(if takes && reply.verdict() == Decision::Accept { Exit::Done } else { Exit::No })
 }
 
 pub(crate) async fn overlaps(console: &Console) -> Result<Exit, Failure> {

@@ -8,6 +8,7 @@ use posthouse_policy::advice::command;
 use posthouse_policy::connector::{ReceiveConnector, Right};
 use posthouse_policy::setting::{Kind, Record};
 use posthouse_proto::v1::Connector;
+use posthouse_proto::words::RelayScope;
 use serde_json::Value;
 
 use super::words::{auth_word, bind_words, rate_words, state_word, tls_word, values};
@@ -54,9 +55,9 @@ pub(in crate::commands) fn show(console: &Console, connector: &Connector) -> Res
 /// Who may connect and what they may do.
 fn summary(connector: &Connector) -> Vec<(&'static str, String)> {
     let mut facts = vec![("from", ranges(connector)), ("bind", bind_words(values(&connector.bindings)))];
-    let anonymous = match connector.relay.as_str() {
-        "external" => "may send anywhere",
-        "internal" => "may send to accepted domains",
+    let anonymous = match connector.relay() {
+        RelayScope::External => "may send anywhere",
+        RelayScope::Internal => "may send to accepted domains",
         _ => "may not send",
     };
     facts.push(("anonymous clients", anonymous.to_owned()));

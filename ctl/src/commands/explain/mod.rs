@@ -12,6 +12,7 @@ use posthouse_policy::connector::{CandidateResult, StepKind};
 use posthouse_proto::problem::{self, ProblemCode};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{ExplainIpReply, ExplainIpRequest};
+use posthouse_proto::words::Decision;
 use serde_json::json;
 
 use crate::console::Console;
@@ -108,12 +109,12 @@ async fn ip(args: IpArgs, console: &Console) -> Result<Exit, Failure> {
         describe(&mut page, &request, &reply, console.out.format == Format::Wide);
         page.print()?;
     }
-    Ok(if reply.verdict == "accept" { Exit::Done } else { Exit::No })
+    Ok(if reply.verdict() == Decision::Accept { Exit::Done } else { Exit::No })
 }
 
 /// The answer to `request`: the verdict first, then why and what would change it. `-o wide` adds each step.
 pub(super) fn describe(page: &mut Page, request: &ExplainIpRequest, reply: &ExplainIpReply, is_wide: bool) {
-    let is_accepted = reply.verdict == "accept";
+    let is_accepted = reply.verdict() == Decision::Accept;
     match is_accepted {
         true => page.paint(Tone::Good, "ACCEPTED"),
         false => page.paint(Tone::Bad, "REFUSED"),

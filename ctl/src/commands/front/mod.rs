@@ -14,6 +14,7 @@ use posthouse_proto::v1::{
     Front, FrontBackendStatus, JoinClusterRequest, ListFrontsReply, ListNodesReply, ListRequest, NameRequest,
     RotateFrontKeyRequest, SetFrontStateRequest,
 };
+use posthouse_proto::words::NodeState;
 use serde_json::json;
 
 use super::shared::local;
@@ -151,8 +152,8 @@ pub(crate) async fn run(command: FrontCommand, console: &Console) -> Result<Exit
         FrontCommand::Allow(args) => allow_again::run(args, true, console).await,
         FrontCommand::Remove(args) => remove(args, console).await,
         FrontCommand::Backends(args) => backends(args, console).await,
-        FrontCommand::Drain(args) => set_state(args, "draining", console).await,
-        FrontCommand::Resume(args) => set_state(args, "active", console).await,
+        FrontCommand::Drain(args) => set_state(args, NodeState::Draining, console).await,
+        FrontCommand::Resume(args) => set_state(args, NodeState::Active, console).await,
         FrontCommand::RotateKey(args) => rotate(args, console).await,
         FrontCommand::Render(command) => {
             let mut client = console.client().await?;
@@ -342,12 +343,13 @@ fn rotation(backend: &FrontBackendStatus) -> String {
     }
 }
 
-async fn set_state(args: StateArgs, state: &str, console: &Console) -> Result<Exit, Failure> {
+async fn set_state(args: StateArgs, state: NodeState, console: &Console) -> Result<Exit, Failure> {
     let StateArgs { front, write } = args;
     let mut client = console.client().await?;
     let request =
-        SetFrontStateRequest { front: front.clone(), state: state.to_owned(), options: Some(write.options(false)) };
-    let (schema, done) = if state == "active" { ("front-resume", "resumed") } else { ("front-drain", "draining") };
+        SetFrontStateRequest { front: front.clone(), state: state.into(), options: Some(write.options(false)) };
+    let (schema, done) =
+        if state == NodeState::Active { ("front-resume", "resumed") } else { ("front-drain", "draining") };
     match client.write(rpc::SetFrontState, &request).await {
         Ok(reply) => finish(console, &mut client, &write, reply, Deed::new(schema, "front", &front, done)).await,
         Err(failure) => Err(missing(&mut client, failure, &front).await),

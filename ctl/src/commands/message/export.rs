@@ -11,6 +11,7 @@ use posthouse_client::messages::{HopName, subject};
 use posthouse_client::parse::{self, grouped};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{MessageExportRequest, TraceEvent, TracedMessage};
+use posthouse_proto::words::MessageEvent;
 use posthouse_runtime::csv_cell::without_formula;
 use serde_json::{Map, Value};
 
@@ -270,24 +271,24 @@ fn csv(values: &[String; 30]) -> String {
 
 /// Exchange's event id and source for an event, and our own name where Exchange has no such event.
 fn words(message: &TracedMessage, event: &TraceEvent) -> (&'static str, &'static str, &'static str) {
-    match event.event.as_str() {
-        "accepted" if message.connector == "dsn" => ("RECEIVE", "DSN", ""),
-        "accepted" => ("RECEIVE", "SMTP", ""),
-        "delivered" => ("SEND", "SMTP", ""),
-        "deferred" => ("DEFER", "SMTP", ""),
-        "failed" => ("FAIL", "SMTP", ""),
-        "expired" => ("FAIL", "QUEUE", ""),
-        "dsn" => ("DSN", "DSN", ""),
-        "deleted" => ("FAIL", "ADMIN", ""),
-        "redirected" => ("REDIRECT", "ADMIN", ""),
-        "quarantined" => ("POISONMESSAGE", "POISONMESSAGE", ""),
-        "released" => ("RESUBMIT", "ADMIN", "released"),
-        "resent" => ("RESUBMIT", "ADMIN", "resent"),
-        "discarded" => ("DROP", "ROUTING", "discarded"),
-        "exported" => ("INFO", "ADMIN", "exported"),
-        "purged" => ("DROP", "QUEUE", "purged"),
-        "held" => ("DEFER", "ADMIN", "held"),
-        "taken_over" => ("RESUBMIT", "REDUNDANCY", "taken over"),
+    match event.event() {
+        MessageEvent::Accepted if message.connector == "dsn" => ("RECEIVE", "DSN", ""),
+        MessageEvent::Accepted => ("RECEIVE", "SMTP", ""),
+        MessageEvent::Delivered => ("SEND", "SMTP", ""),
+        MessageEvent::Deferred => ("DEFER", "SMTP", ""),
+        MessageEvent::Failed => ("FAIL", "SMTP", ""),
+        MessageEvent::Expired => ("FAIL", "QUEUE", ""),
+        MessageEvent::Dsn => ("DSN", "DSN", ""),
+        MessageEvent::Deleted => ("FAIL", "ADMIN", ""),
+        MessageEvent::Redirected => ("REDIRECT", "ADMIN", ""),
+        MessageEvent::Quarantined => ("POISONMESSAGE", "POISONMESSAGE", ""),
+        MessageEvent::Released => ("RESUBMIT", "ADMIN", "released"),
+        MessageEvent::Resent => ("RESUBMIT", "ADMIN", "resent"),
+        MessageEvent::Discarded => ("DROP", "ROUTING", "discarded"),
+        MessageEvent::Exported => ("INFO", "ADMIN", "exported"),
+        MessageEvent::Purged => ("DROP", "QUEUE", "purged"),
+        MessageEvent::Held => ("DEFER", "ADMIN", "held"),
+        MessageEvent::TakenOver => ("RESUBMIT", "REDUNDANCY", "taken over"),
         _ => ("DEFER", "QUEUE", "other"),
     }
 }

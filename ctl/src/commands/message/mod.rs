@@ -17,6 +17,7 @@ use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     LetterFilter, ListRefusalsRequest, MessageTraceReply, MessageTraceRequest, TraceEvent, TracedMessage,
 };
+use posthouse_proto::words::{MessageEvent, MessageStatus};
 
 use super::session::refused;
 use super::shared::messages::{event_reply, note_arriving, note_period, recipients, sender};
@@ -261,8 +262,10 @@ fn table(messages: &[TracedMessage], filter: &LetterFilter) -> Rows {
 /// Why the message is held or has failed, or else the last reply of a next hop.
 fn last_reply(message: &TracedMessage) -> &str {
     let mut replies = message.events.iter().filter(|event| !event.reply.is_empty());
-    let refusal = replies.clone().rfind(|event| event.event != "delivered" && message.status != "delivered");
-    let failure = replies.clone().rfind(|event| matches!(event.event.as_str(), "failed" | "expired"));
+    let refusal = replies
+        .clone()
+        .rfind(|event| event.event() != MessageEvent::Delivered && message.status() != MessageStatus::Delivered);
+    let failure = replies.clone().rfind(|event| matches!(event.event(), MessageEvent::Failed | MessageEvent::Expired));
     match message.held_by.as_str() {
         "" => failure.or(refusal).or_else(|| replies.next_back()).map_or("", |event| &event.reply),
         held_by => held_by,
@@ -271,12 +274,12 @@ fn last_reply(message: &TracedMessage) -> &str {
 
 fn status(message: &TracedMessage) -> Cell {
     let word = message.status.as_str();
-    let tone = match word {
+    let tone = match message.status() {
         _ if message.kept => return Cell::toned(Tone::Bad, format!("{word}, kept")),
         _ if !message.held_by.is_empty() => return Cell::toned(Tone::Warning, format!("{word}, held")),
-        "delivered" => Tone::Good,
-        "failed" | "partial" => Tone::Bad,
-        "deferred" | "deleted" | "unknown" => Tone::Warning,
+        MessageStatus::Delivered => Tone::Good,
+        MessageStatus::Failed | MessageStatus::Partial => Tone::Bad,
+        MessageStatus::Deferred | MessageStatus::Deleted | MessageStatus::Unknown => Tone::Warning,
         _ => return word.into(),
     };
     Cell::toned(tone, word)
@@ -307,7 +310,7 @@ fn details(message: &TracedMessage) -> String {
     }
     fact("client", client.trim_start_matches(", "));
     fact("session", &message.session_id);
-    if message.status == "unknown" {
+    if message.status() == MessageStatus::Unknown {
         fact("outcome", "no queue has it, and no record has its end; it may have been delivered");
     }
     if message.kept {

@@ -8,6 +8,7 @@ use posthouse_client::status::Left;
 use posthouse_policy::state::Member as StoredMember;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{CheckNodeRequest, Member};
+use posthouse_proto::words::NodeState;
 use tokio::time::Instant;
 
 use super::state::NODE;
@@ -51,7 +52,7 @@ pub(super) async fn until_moved(client: &mut Client, name: &str, patience: Durat
             return Ok(());
         }
         empty_since = None;
-        let can_take = |other: &Member| other.name != name && other.reachable && other.state == "active";
+        let can_take = |other: &Member| other.name != name && other.reachable && other.state() == NodeState::Active;
         if member.queued + member.kept > 0 && !status.members.iter().any(can_take) {
             return Err(Failure::new(
                 Exit::No,

@@ -7,6 +7,7 @@ use posthouse_client::parse::{self, grouped};
 use posthouse_policy::advice::command;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{Member, RemoveNodeRequest, WriteReply};
+use posthouse_proto::words::NodeState;
 use tokio::time::Instant;
 
 use super::move_queue;
@@ -54,7 +55,7 @@ pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Res
         )
     };
     let is_emptied = member.reachable && !force;
-    let drain = (is_emptied && (member.state != "draining" || move_queue))
+    let drain = (is_emptied && (member.state() != NodeState::Draining || move_queue))
         .then_some(Wanted::Draining { force: false, move_queue });
     let when_empty = is_emptied && write.dry_run;
     let request = RemoveNodeRequest { node: name.clone(), force, options: Some(write.options(false)), when_empty };

@@ -2,6 +2,7 @@
 
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListNodesReply, ListRequest, SetNodeStateRequest, WriteReply};
+use posthouse_proto::words::NodeState;
 
 use crate::client::Client;
 use crate::commands::shared::noun::{Noun, suggest};
@@ -46,7 +47,7 @@ pub(super) async fn ask_for_state(
 ) -> Result<WriteReply, Failure> {
     let request = SetNodeStateRequest {
         node: node.to_owned(),
-        state: if matches!(wanted, Wanted::Active) { "active" } else { "draining" }.to_owned(),
+        state: if matches!(wanted, Wanted::Active) { NodeState::Active } else { NodeState::Draining }.into(),
         force: matches!(wanted, Wanted::Draining { force: true, .. }),
         options: Some(write.options(false)),
         move_queue: matches!(wanted, Wanted::Draining { move_queue: true, .. }),

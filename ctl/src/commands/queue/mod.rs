@@ -23,6 +23,7 @@ use posthouse_policy::advice::command;
 use posthouse_proto::queue::add_holds;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{QueueChangeReply, QueueListReply, QueueRequest, QueueSummaryReply, QueuedMessage};
+use posthouse_proto::words::QueueState;
 use serde_json::json;
 
 use super::shared::messages::{hop_error, messages, note_arriving, reads_first, recipients, sender, short_error};
@@ -300,12 +301,12 @@ fn note_others(reply: &QueueListReply, format: Format) {
 }
 
 fn row(message: &QueuedMessage) -> [Cell; 12] {
-    let next = match message.state.as_str() {
-        "held" => Cell::toned(Tone::Warning, "held"),
+    let next = match message.state() {
+        QueueState::Held => Cell::toned(Tone::Warning, "held"),
         _ if message.awaits_quorum => Cell::toned(Tone::Warning, "quorum"),
-        "active" => "sending".into(),
-        "ready" => "now".into(),
-        "kept" => Cell::toned(Tone::Bad, "kept"),
+        QueueState::Active => "sending".into(),
+        QueueState::Ready => "now".into(),
+        QueueState::Kept => Cell::toned(Tone::Bad, "kept"),
         _ => due(&message.next_attempt_at).into(),
     };
     // In a narrow terminal the reason is worth more than the next hop before it.

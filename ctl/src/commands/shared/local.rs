@@ -6,6 +6,7 @@ use posthouse_proto::v1::{
     DeliverAloneRequest, DrainHereRequest, JoinClusterReply, JoinClusterRequest, LeaveClusterReply,
     LeaveClusterRequest, LocalStatusReply, LocalStatusRequest,
 };
+use posthouse_proto::words::LocalState;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -28,7 +29,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// # Errors
 /// When standard output cannot be written.
 pub(crate) fn print_status(console: &Console, reply: &LocalStatusReply) -> Result<Exit, Failure> {
-    let member = reply.state == "member";
+    let member = reply.state() == LocalState::Member;
     if console.out.format.is_json() {
         console.out.json("local-status", reply)?;
     } else {
@@ -59,7 +60,7 @@ pub(crate) async fn join(
 ) -> Result<Exit, Failure> {
     let mut client = console.local_client(default_socket)?;
     if let Some(LocalStatusReply { state, .. }) = look(&mut client).await
-        && ["refused", "removed"].contains(&state.as_str())
+        && matches!(LocalState::of(&state), LocalState::Refused | LocalState::Removed)
     {
         leave_and_wait(&mut client, false).await?;
         client = console.local_client(default_socket)?;
@@ -86,9 +87,9 @@ pub(crate) async fn join(
             let looked = tokio::time::timeout(PROGRESS_TIMEOUT, watcher.local_status(LocalStatusRequest {})).await;
             let Ok(Ok(reply)) = looked else { continue };
             let LocalStatusReply { name, state, cluster, role, .. } = reply.into_inner();
-            let line = match (state.as_str(), role.as_str()) {
-                ("member", "") => format!("{name} is a member of {cluster}"),
-                ("member", role) => format!("{name} is a {role} of {cluster}"),
+            let line = match (LocalState::of(&state), role.as_str()) {
+                (LocalState::Member, "") => format!("{name} is a member of {cluster}"),
+                (LocalState::Member, role) => format!("{name} is a {role} of {cluster}"),
                 _ => format!("{name} is joining"),
             };
             if line != said {
@@ -129,8 +130,8 @@ pub(crate) async fn leave(console: &Console, default_socket: &str, force: bool) 
             0 => String::new(),
             some => format!(", and {some} copies of other nodes' messages"),
         };
-        let next = match now.state.as_str() {
-            "uninitialised" => "sudo posthousectl node add --token TOKEN",
+        let next = match now.state() {
+            LocalState::Uninitialised => "sudo posthousectl node add --token TOKEN",
             _ => "nothing: it has joined again by itself",
         };
         output::text(&format!(
@@ -194,7 +195,7 @@ async fn leave_and_wait(client: &mut Client, force: bool) -> Result<(LeaveCluste
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         client.reconnect();
         match look(client).await {
-            Some(now) if now.state == "uninitialised" || is_another(&now) => return Ok((left, now)),
+            Some(now) if now.state() == LocalState::Uninitialised || is_another(&now) => return Ok((left, now)),
             _ if Instant::now() >= deadline => {
                 return Err(Failure::new(
                     Exit::TimedOut,

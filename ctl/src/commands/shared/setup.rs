@@ -3,6 +3,7 @@
 use posthouse_policy::advice::command;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{SendTestMessageRequest, SetupStatusRequest};
+use posthouse_proto::words::StepState;
 
 use super::nodes::complete;
 use crate::client::Client;
@@ -15,17 +16,17 @@ pub(crate) async fn status(out: Out, client: &mut Client) -> Result<Exit, Failur
     out.list("status-setup", &reply, "steps", "name", || {
         let mut rows = Rows::new(&["STEP", "STATE", "EVIDENCE"]);
         for step in &reply.steps {
-            let state = match step.state.as_str() {
-                "done" => Cell::toned(Tone::Good, "done"),
-                "open" => Cell::toned(Tone::Warning, "open"),
-                other => other.into(),
+            let state = match step.state() {
+                StepState::Done => Cell::toned(Tone::Good, "done"),
+                StepState::Open => Cell::toned(Tone::Warning, "open"),
+                _ => step.state.as_str().into(),
             };
             let time = if step.time.is_empty() { String::new() } else { format!(", {}", ago(&step.time)) };
             rows.push([step.name.as_str().into(), state, format!("{}{time}", step.evidence).into()]);
         }
         rows
     })?;
-    let Some(next) = reply.steps.iter().find(|step| step.state == "open") else { return Ok(Exit::Done) };
+    let Some(next) = reply.steps.iter().find(|step| step.state() == StepState::Open) else { return Ok(Exit::Done) };
     output::note(&format!("next: {}", next.command));
     output::note("the setting setup_declined lists steps that you do not need");
     complete(&reply.unreachable, "its tests and backups may be missing").map(|_| Exit::No)

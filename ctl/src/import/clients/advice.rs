@@ -8,6 +8,7 @@ use posthouse_client::advice::command_of;
 use posthouse_policy::advice::{CommandLine, command};
 use posthouse_policy::connector::{SenderPattern, StepKind};
 use posthouse_proto::v1::{Connector, ExplainIpReply, ExplainIpRequest};
+use posthouse_proto::words::{Decision, RelayScope};
 use serde::{Serialize, Serializer};
 
 use super::inventory::Scope;
@@ -68,9 +69,9 @@ pub(super) struct Refused<'a> {
 impl Adviser {
     pub(super) fn try_new(connectors: Vec<Connector>, chosen: Option<String>) -> Result<Self, Failure> {
         let is_unfit = |name: &str| {
-            connectors
-                .iter()
-                .any(|found| found.name == name && (found.relay != "external" || found.enabled == Some(false)))
+            connectors.iter().any(|found| {
+                found.name == name && (found.relay() != RelayScope::External || found.enabled == Some(false))
+            })
         };
         if let Some(name) = chosen.as_deref().filter(|name| is_unfit(name)) {
             let fix = "name a connector with RELAY external in posthousectl connector list, or a new name";
@@ -116,10 +117,9 @@ impl Adviser {
 
     /// For a login that the connector does not offer, `explain` only advises to change the device.
     fn offer_logins(&self, Refused { request, reply, .. }: &Refused<'_>) -> Option<Advice> {
-        reply
-            .steps
-            .last()
-            .filter(|step| StepKind::parse(&step.step) == Some(StepKind::Auth) && step.decision == "reject")?;
+        reply.steps.last().filter(|step| {
+            StepKind::parse(&step.step) == Some(StepKind::Auth) && step.decision() == Decision::Reject
+        })?;
         let connector = self.connectors.iter().find(|found| found.name == reply.connector)?;
         let mut mechanisms = connector.auth_mechanism.clone().unwrap_or_default().values;
         let set = command!("posthousectl connector set", connector.name);

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use posthouse_policy::connector::{RemoteIpRange, StepKind};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{ExplainIpRequest, ListRequest};
+use posthouse_proto::words::Decision;
 use serde::Serialize;
 
 use super::advice::{self, Advice, Adviser, Refused};
@@ -191,7 +192,7 @@ impl Checker {
         Ok(reply
             .steps
             .iter()
-            .any(|step| step.decision == "reject" && StepKind::parse(&step.step) == Some(StepKind::StartTls)))
+            .any(|step| step.decision() == Decision::Reject && StepKind::parse(&step.step) == Some(StepKind::StartTls)))
     }
 
     /// Asks about each sender, with the recipients inside and then with those outside.
@@ -240,7 +241,8 @@ impl Checker {
                 }
                 Err(failure) => return Err(failure),
             };
-            let refused_step = reply.steps.iter().find(|step| step.decision == "reject").map_or("", |step| &step.step);
+            let refused_step =
+                reply.steps.iter().find(|step| step.decision() == Decision::Reject).map_or("", |step| &step.step);
             if way.senders.is_empty()
                 && !session.user.is_empty()
                 && StepKind::parse(refused_step) == Some(StepKind::MailFrom)
@@ -252,7 +254,7 @@ impl Checker {
                     format!("{} may log in, but these logs show no message", session.user),
                     vec![advice],
                 ));
-            } else if reply.verdict != "accept" {
+            } else if reply.verdict() != Decision::Accept {
                 let refused = Refused { address, is_shared: client.is_shared(), request: &request, reply: &reply };
                 let advice = self.adviser.advise(&refused, scope);
                 let place = if reply.connector.is_empty() {

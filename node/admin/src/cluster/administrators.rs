@@ -6,6 +6,7 @@ use posthouse_core::config::is_name;
 use posthouse_core::pki::{IdentityRole, chain_public_key, random, sha256_hex};
 use posthouse_policy::state::{Administrator, AdministratorRole, Change, ClusterState, SignInKind, Versioned};
 use posthouse_proto::problem::code;
+use posthouse_proto::words::AccessState;
 use posthouse_proto::{TOKEN_PREFIX, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use time::OffsetDateTime;
@@ -119,10 +120,10 @@ pub(crate) fn list(context: &Context) -> v1::ListAdministratorsReply {
 fn administrator_out(cluster: &ClusterState, found: &Versioned<Administrator>) -> v1::Administrator {
     let one = &found.value;
     let state = match (one.disabled, one.is_active(now_ms())) {
-        (true, _) => "disabled",
-        (false, true) => "active",
-        (false, false) if one.has_lost_role => "no_role",
-        (false, false) => "expired",
+        (true, _) => AccessState::Disabled,
+        (false, true) => AccessState::Active,
+        (false, false) if one.has_lost_role => AccessState::NoRole,
+        (false, false) => AccessState::Expired,
     };
     let sessions = cluster.sign_ins.values().map(|found| &found.value).filter(|session| {
         session.user == one.name && session.kind == SignInKind::Session && session.expires_at_ms > now_ms()
@@ -139,7 +140,7 @@ fn administrator_out(cluster: &ClusterState, found: &Versioned<Administrator>) -
         name: one.name.clone(),
         role: one.role_name().to_owned(),
         certificate: one.certificate.clone(),
-        state: state.to_owned(),
+        state: state.into(),
         has_certificate: !one.public_key.is_empty(),
         has_token: !one.token_sha256.is_empty(),
         expires_at: one.expires_at_ms.map(rfc3339).unwrap_or_default(),

@@ -3,6 +3,7 @@
 use posthouse_policy::state::{Change, Member, MemberState};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_proto::words::NodeState;
 use tonic::Status;
 
 use crate::context::Context;
@@ -17,11 +18,11 @@ pub(crate) async fn set_node_state(
     actor: &Actor,
     request: v1::SetNodeStateRequest,
 ) -> Result<v1::WriteReply, Status> {
-    let state = match request.state.as_str() {
-        "active" => MemberState::Active,
-        "draining" => MemberState::Draining,
-        other => {
-            let cause = format!("\"{other}\" is not active or draining");
+    let state = match request.state() {
+        NodeState::Active => MemberState::Active,
+        NodeState::Draining => MemberState::Draining,
+        NodeState::Other => {
+            let cause = format!("\"{}\" is not active or draining", request.state);
             return Err(reject("PH-NODE-006", "the node state is not valid", cause));
         }
     };

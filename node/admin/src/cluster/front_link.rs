@@ -26,6 +26,7 @@ use tonic::{Request, Response, Status};
 
 use crate::context::{Context, ContextSlot};
 use crate::problem::{problem, reject, status};
+use crate::words;
 
 /// Interval of heartbeats. A front closes the stream after several missing ones.
 const HEARTBEAT: Duration = Duration::from_millis(250);
@@ -311,7 +312,7 @@ fn front_view(view: &StateView, node: &str, said: PushedReadiness) -> v1::FrontV
         v1::FrontBackend {
             node_id: member.id,
             node: member.name.clone(),
-            state: member.state.as_str().to_owned(),
+            state: words::node_state(member.state).into(),
             services: services.collect(),
             rpc_address: member.rpc_address.clone(),
             weight: member.weight,

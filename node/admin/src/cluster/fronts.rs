@@ -7,6 +7,7 @@ use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::{Change, FrontSigningKey, MemberState, SecretName, StateView};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
+use posthouse_proto::words::NodeState;
 use posthouse_runtime::clock::rfc3339;
 use tokio::time::Instant;
 use tonic::Status;
@@ -16,6 +17,7 @@ use crate::context::front_reports::FrontReports;
 use crate::peers::await_revision;
 use crate::problem::{internal, not_found, problem, reject, status as failed};
 use crate::rights::Actor;
+use crate::words;
 use crate::write::write;
 
 /// Time limit for all nodes to apply a new key.
@@ -36,7 +38,7 @@ pub(crate) fn list(view: &StateView, reports: &FrontReports) -> Vec<v1::Front> {
             name: front.name.clone(),
             source_addresses: front.source_addresses.iter().map(ToString::to_string).collect(),
             key_id: front.signing_key_id().to_owned(),
-            state: front.state.as_str().to_owned(),
+            state: words::node_state(front.state).into(),
             http_address: front.http_address.clone(),
             revision: found.revision,
             report,
@@ -79,11 +81,11 @@ pub(crate) async fn set_state(
     actor: &Actor,
     request: v1::SetFrontStateRequest,
 ) -> Result<v1::WriteReply, Status> {
-    let state = match request.state.as_str() {
-        "active" => MemberState::Active,
-        "draining" => MemberState::Draining,
-        other => {
-            let cause = format!("\"{other}\" is not active or draining");
+    let state = match request.state() {
+        NodeState::Active => MemberState::Active,
+        NodeState::Draining => MemberState::Draining,
+        NodeState::Other => {
+            let cause = format!("\"{}\" is not active or draining", request.state);
             return Err(reject("PH-FRONT-011", "the front state is not valid", cause));
         }
     };

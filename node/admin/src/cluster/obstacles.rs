@@ -6,6 +6,7 @@ use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::shadow::{Evidence, Inquiry, Obstacle, assignment_digest, has_lost_disk};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
+use posthouse_proto::words::SingleCause;
 
 use crate::context::Context;
 use crate::peers::member_status::can_vote;
@@ -160,19 +161,24 @@ impl<'a> Findings<'a> {
     fn one_copy(&self, id: u64) -> Warning {
         let (state, own) = (self.inquiry.state, self.inquiry.answers.get(&id).copied().unwrap_or_default());
         let (name, shadow) = (state.node_name(id), state.shadow_assignment(id).and_then(|found| found.shadow));
-        let cause = match shadow.map(|shadow| self.inquiry.answers.contains_key(&shadow)) {
-            _ if !self.inquiry.has_quorum_without(None) => "no_quorum",
-            None => "no_node",
-            Some(_) if own.finds_no_room => "no_room",
-            Some(false) => "no_answer",
+        let shadow_name = shadow.map(|id| state.node_name(id)).unwrap_or_default();
+        let words = |cause| single_words(cause, &shadow_name);
+        let (why, condition, command) = match shadow.map(|shadow| self.inquiry.answers.contains_key(&shadow)) {
+            _ if !self.inquiry.has_quorum_without(None) => words(SingleCause::NoQuorum),
+            None => words(SingleCause::NoNode),
+            Some(_) if own.finds_no_room => words(SingleCause::NoRoom),
+            Some(false) => words(SingleCause::NoAnswer),
             // Only the member knows whether its own connection works.
             Some(true) => match self.answer(id).and_then(|answer| answer.copies.as_ref()) {
-                Some(copies) if copies.cause == "no_answer" => "not_connected",
-                Some(copies) if !copies.cause.is_empty() => &copies.cause,
-                _ => "catching_up",
+                Some(copies) if copies.cause() == SingleCause::NoAnswer => (
+                    format!("{shadow_name} runs, and the connection for the second copies is not open"),
+                    format!("if that lasts, check the network and the disk of {shadow_name}"),
+                    command!("posthousectl node show", &shadow_name),
+                ),
+                Some(copies) if !copies.cause.is_empty() => words(copies.cause()),
+                _ => words(SingleCause::CatchingUp),
             },
         };
-        let (why, condition, command) = single_words(cause, &shadow.map(|id| state.node_name(id)).unwrap_or_default());
         let messages = own.messages.saturating_sub(own.uncopied);
         let summary = match messages {
             0 => format!("{name} accepts messages with one copy"),
@@ -213,7 +219,7 @@ fn evidence(state: &ClusterState, answer: &v1::MemberStatusReply, all: &[Option<
             copies: copies.kept.iter().map(|kept| kept.messages).sum(),
             is_complete,
             has_compared: is_complete,
-            finds_no_room: copies.cause == "no_room",
+            finds_no_room: copies.cause() == SingleCause::NoRoom,
             counts_no_uncopied: true,
             ..told
         };

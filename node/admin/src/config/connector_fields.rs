@@ -5,6 +5,7 @@ use posthouse_policy::connector::{Principal, ReceiveConnector, Right, effective_
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{StateView, Versioned};
 use posthouse_proto::v1;
+use posthouse_proto::words::RelayScope;
 use posthouse_runtime::clock::now_ms;
 use tonic::Status;
 
@@ -34,9 +35,9 @@ pub(crate) fn connector_out(view: &StateView, found: &Versioned<std::sync::Arc<R
     let anonymous = effective_rights(connector, Principal::Anonymous);
     let authenticated = effective_rights(connector, Principal::Authenticated);
     let relay = match (anonymous.contains(Right::AcceptAnyRecipient), anonymous.contains(Right::Submit)) {
-        (true, true) => "external",
-        (false, true) => "internal",
-        _ => "none",
+        (true, true) => RelayScope::External,
+        (false, true) => RelayScope::Internal,
+        _ => RelayScope::None,
     };
     let served = view.state.members.values().flat_map(|member| &member.value.services);
     let ports: Vec<u16> = served.map(|service| service.port).collect();
@@ -56,7 +57,7 @@ pub(crate) fn connector_out(view: &StateView, found: &Versioned<std::sync::Arc<R
         range_count: view.state.allowlist.get(&connector.name).map_or(0, |entries| entries.len() as u64),
         revision: found.revision,
         effective_rights: rights_out(anonymous, authenticated),
-        relay: relay.to_owned(),
+        relay: relay.into(),
         warnings,
         ..connector.message()
     }

@@ -17,6 +17,7 @@ use posthouse_policy::route::{MessageFacts, RuledMessage, SendConnector};
 use posthouse_policy::state::StateView;
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_proto::words::Decision;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{ForwardPath, Mailbox, Reply, reply};
 use tonic::Status;
@@ -194,7 +195,7 @@ pub(crate) fn explain_ip(
     });
     let steps = answer.steps.iter().map(|step| v1::ExplainStep {
         step: step.kind.to_string(),
-        decision: if step.accepted { "accept" } else { "reject" }.to_owned(),
+        decision: if step.accepted { Decision::Accept } else { Decision::Reject }.into(),
         detail: step.detail.clone(),
     });
     let connector = answer.winner.as_ref().map_or("", |winner| winner.connector.name.as_str());
@@ -239,7 +240,7 @@ pub(crate) fn explain_ip(
     Ok(v1::ExplainIpReply {
         connector: answer.winner.as_ref().map(|winner| winner.connector.name.clone()).unwrap_or_default(),
         range: answer.winner.as_ref().map(|winner| winner.range.to_string()).unwrap_or_default(),
-        verdict: if answer.accepted { "accept" } else { "reject" }.to_owned(),
+        verdict: if answer.accepted { Decision::Accept } else { Decision::Reject }.into(),
         reply: refused_form.unwrap_or_else(|| answer.reply.to_string()),
         candidates: candidates.collect(),
         steps: steps.collect(),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use posthouse_core::directory::AccountRefusal;
 use posthouse_policy::credential::Credential;
+use posthouse_proto::words::Decision;
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
@@ -96,12 +97,12 @@ pub(crate) async fn explain(
     let reply = explain_ip(&view, &request, account.as_deref(), &context.quotas, &|route, recipient, size| {
         context.queue.next_hop_refusal(route, recipient, size)
     })?;
-    if reply.verdict != "accept" || request.recipients.is_empty() || request.this_node_only {
+    if reply.verdict() != Decision::Accept || request.recipients.is_empty() || request.this_node_only {
         return Ok(reply);
     }
     let asked = v1::ExplainIpRequest { this_node_only: true, ..request };
     let came = ask_within(context, OTHERS_TIMEOUT, rpc::ExplainIp, &asked).await;
     // A node that does not have the newest configuration yet may refuse for another reason.
-    let refused = came.into_iter().find(|other| other.verdict != "accept" && other.refused_by_next_hop);
+    let refused = came.into_iter().find(|other| other.verdict() != Decision::Accept && other.refused_by_next_hop);
     Ok(refused.unwrap_or(reply))
 }

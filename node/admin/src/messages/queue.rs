@@ -28,6 +28,7 @@ use crate::input::{ago, domain, ids, limit, message_addresses, needs_new_nodes};
 use crate::peers::{ask_queues, includes_us, unknown_node};
 use crate::problem::{internal, problem, reject, status};
 use crate::rights::{Actor, Right};
+use crate::words;
 
 /// Most messages that one call changes on each node, so that it answers well within the time limit of a node's answer.
 /// The caller continues from the position in the reply.
@@ -298,7 +299,7 @@ pub(super) fn message_out(message: QueuedMessage) -> v1::QueuedMessage {
     v1::QueuedMessage {
         id: message.id.to_string(),
         node: message.node,
-        state: message.state.as_str().to_owned(),
+        state: words::queue_state(message.state).into(),
         sender: message.sender,
         recipients: message.recipients,
         connector: message.connector,

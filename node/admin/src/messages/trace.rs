@@ -12,6 +12,7 @@ use posthouse_policy::state::Feature;
 use posthouse_proto::rpc;
 use posthouse_proto::tracking::merge;
 use posthouse_proto::v1::{self, MessageTraceReply, MessageTraceRequest, TracedMessage};
+use posthouse_proto::words::{MessageEvent, MessageStatus};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_storage::journal::{GapCause, Kind};
 use posthouse_storage::spool::{
@@ -28,9 +29,7 @@ use crate::problem::internal;
 use crate::records::device_names;
 use crate::records::reading::Reading;
 use crate::rights::{Actor, Right};
-
-/// The status of a message that waits by its records, and that no queue has.
-const UNKNOWN: &str = "unknown";
+use crate::words;
 
 /// Lists the newest matching messages of all nodes, or the next page.
 pub(crate) async fn trace(
@@ -108,7 +107,7 @@ async fn of_journals(
         (reply.more, reply.back_to) = (places(Some(next)), rfc3339(next.made_at_ms()));
     }
     ask_queues(context, &reading, &mut reply.messages).await;
-    let ended = reply.messages.iter().filter(|message| !is_open(message) && message.status != UNKNOWN);
+    let ended = reply.messages.iter().filter(|message| !is_open(message) && message.status() != MessageStatus::Unknown);
     // No gap hides anything about messages whose ends are known.
     if filter.ids.is_empty() || ended.count() < filter.ids.len() {
         v1::UsageScope { gaps: reply.gaps, unreachable: reply.unreachable, .. } =
@@ -150,7 +149,7 @@ fn answers(reading: &Reading<'_>, node: &str) -> bool {
 }
 
 fn is_open(message: &TracedMessage) -> bool {
-    message.kept || is_waiting(TrackingStatus::parse(&message.status))
+    message.kept || message.status().is_waiting()
 }
 
 /// Replaces what the records say about messages that wait or are kept by what the spools have now.
@@ -182,22 +181,21 @@ async fn ask_queues(context: &Context, reading: &Reading<'_>, found: &mut [Trace
     }
     for message in found.iter_mut().filter(|message| is_open(message)) {
         if let Some(mut part) = newest.remove(&message.id) {
-            part.events
-                .retain(|event| event.event != TrackingEventKind::Accepted.as_str() && !message.events.contains(event));
+            part.events.retain(|event| event.event() != MessageEvent::Accepted && !message.events.contains(event));
             message.events.extend(part.events);
             (message.status, message.held_by, message.kept) =
                 (part.status, part.held_by, part.kept || message.kept && !has_all);
-        } else if has_all && !stored.contains(&message.id) && !has_event(message, TrackingEventKind::Quarantined) {
+        } else if has_all && !stored.contains(&message.id) && !has_event(message, MessageEvent::Quarantined) {
             message.kept = false;
             if is_open(message) {
-                UNKNOWN.clone_into(&mut message.status);
+                message.status = MessageStatus::Unknown.into();
             }
         }
     }
 }
 
-fn has_event(message: &TracedMessage, kind: TrackingEventKind) -> bool {
-    message.events.iter().any(|event| event.event == kind.as_str())
+fn has_event(message: &TracedMessage, kind: MessageEvent) -> bool {
+    message.events.iter().any(|event| event.event() == kind)
 }
 
 /// Searches the spools of all nodes, each from its own place.
@@ -219,7 +217,7 @@ async fn of_queues(
         reply.back_to = reply.back_to.max(other.back_to);
     }
     // The journals have what happened before a takeover.
-    let moved = reply.messages.iter().filter(|message| has_event(message, TrackingEventKind::TakenOver));
+    let moved = reply.messages.iter().filter(|message| has_event(message, MessageEvent::TakenOver));
     let ids = Vec::from_iter(moved.filter_map(|message| message.id.parse().ok()).collect::<BTreeSet<MessageId>>());
     if !ids.is_empty() {
         let filter = TrackingFilter { limit: ids.len(), ids, ..Default::default() };
@@ -358,7 +356,7 @@ fn one(id: &str) -> Result<Option<MessageId>, Status> {
 fn trace_out(record: TrackingRecord) -> TracedMessage {
     let events = record.events.into_iter().map(|event| v1::TraceEvent {
         time: rfc3339(event.at_ms),
-        event: event.event.as_str().to_owned(),
+        event: words::event(event.event).into(),
         node: event.node,
         next_hop: event.next_hop,
         recipient: event.recipient,
@@ -372,7 +370,7 @@ fn trace_out(record: TrackingRecord) -> TracedMessage {
         connector: record.connector,
         sender: record.sender,
         recipients: record.recipients,
-        status: record.status.as_str().to_owned(),
+        status: words::status(record.status).into(),
         kept: record.is_kept,
         held_by: String::new(),
         decoded_subject: String::new(),

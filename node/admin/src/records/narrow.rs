@@ -11,6 +11,7 @@ use posthouse_policy::connector::{Principal, ReceiveConnector, RemoteIpRange, Ri
 use posthouse_policy::state::{Change, ClusterState, StateView};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
+use posthouse_proto::words::NarrowResult;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_storage::journal::{HOUR_MS, Kind, Retention};
 use tonic::Status;
@@ -97,22 +98,24 @@ pub(crate) async fn narrow(
         let used = device.uses.into_iter().find(|used| used.connector == *name && used.last_sent >= since);
         let (Some(used), Ok(address)) = (used, device.address.parse::<IpAddr>()) else { continue };
         let result = if !decides(&view, connector, &range, address) {
-            "moved"
+            NarrowResult::Moved
         } else if request.outside_only && used.last_outside < since {
-            "inside_only"
+            NarrowResult::InsideOnly
         } else if shared.iter().any(|shared| shared.address == device.address) {
-            "shared"
+            NarrowResult::Shared
         } else {
             kept.push(address);
-            "kept"
+            NarrowResult::Kept
         };
         let v1::ConnectorUse { last_sent, last_outside, .. } = used;
-        let (helo, result) = (device.helo, result.to_owned());
+        let (helo, result) = (device.helo, result.into());
         found.push((address, v1::NarrowedAddress { address: device.address, helo, last_sent, last_outside, result }));
     }
     found.sort_unstable_by_key(|(address, _)| *address);
     kept.sort_unstable();
-    if let Some((address, _)) = found.iter().find(|(_, found)| found.result == "shared" && !request.drop_shared) {
+    if let Some((address, _)) =
+        found.iter().find(|(_, found)| found.result() == NarrowResult::Shared && !request.drop_shared)
+    {
         return Err(status(problem(
             Exit::No,
             "PH-ALLOW-012",

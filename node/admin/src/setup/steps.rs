@@ -8,6 +8,7 @@ use posthouse_core::queue::TEST_CONNECTOR;
 use posthouse_policy::route::{MessageFacts, SendConnector};
 use posthouse_policy::state::{ClusterState, SetupStep, StateView};
 use posthouse_proto::v1;
+use posthouse_proto::words::{MessageEvent, MessageStatus, StepState};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_smtp::mail::{Mailbox, ReversePath};
 use posthouse_storage::journal::HOUR_MS;
@@ -23,7 +24,6 @@ use crate::rights::Actor;
 /// The newest delivered messages among which a delivery of the route is searched.
 const MESSAGES_MAX: u32 = 20;
 const NAMES_SHOWN: usize = 3;
-const DELIVERED: &str = "delivered";
 
 type Answers = [Option<v1::MemberStatusReply>];
 
@@ -88,8 +88,9 @@ pub(crate) async fn read(
         (SetupStep::TestMessage, message, "posthousectl message test ADDRESS"),
     ];
     let steps = steps.map(|(step, Finding { is_done, evidence, time }, command)| {
-        let otherwise = if state.settings.setup_declined.contains(&step) { "declined" } else { "open" };
-        let state = if is_done { "done" } else { otherwise }.to_owned();
+        let otherwise =
+            if state.settings.setup_declined.contains(&step) { StepState::Declined } else { StepState::Open };
+        let state = if is_done { StepState::Done } else { otherwise }.into();
         v1::SetupStep { name: step.to_string(), state, evidence, time, command: command.to_owned() }
     });
     let silent = members
@@ -131,7 +132,7 @@ async fn route(
     let revision = state.routes.get(&route.name).map_or(0, |found| found.revision);
     let changed_ms = state.audit.values().find(|change| change.revision >= revision).map_or(0, |change| change.at_ms);
     let since_ms = changed_ms.max(test.map_or(0, |test| test.at_ms));
-    let delivered = v1::LetterFilter { status: DELIVERED.to_owned(), ..Default::default() };
+    let delivered = v1::LetterFilter { status: MessageStatus::Delivered.into(), ..Default::default() };
     // Reports have whole hours, and the hour of the change may have deliveries to the next hop before.
     let (has_delivered, newest) = tokio::try_join!(
         has_delivered(context, ("route", &route.name), since_ms + HOUR_MS),
@@ -154,7 +155,7 @@ fn took(view: &StateView, route: &SendConnector, message: &v1::TracedMessage, si
         found.is_some_and(|found| found.name == route.name)
     };
     let is_delivery = |event: &v1::TraceEvent| {
-        event.event == DELIVERED
+        event.event() == MessageEvent::Delivered
             && event.time.parse::<jiff::Timestamp>().is_ok_and(|at| at.as_millisecond() > since_ms)
             && (route.mx
                 || route.smart_hosts.iter().any(|host| event.next_hop.split(' ').next() == Some(&host.address())))
@@ -241,13 +242,14 @@ async fn message(
         traced(context, actor, filter, at_ms),
         has_delivered(context, ("connector", TEST_CONNECTOR), 0)
     )?;
-    let finding = match found.iter().flat_map(|message| &message.events).find(|event| event.event == DELIVERED) {
-        Some(event) => {
-            Finding { time: event.time.clone(), ..Finding::done(format!("Delivered to {}", event.next_hop)) }
-        }
-        None if has_delivered => Finding::done("An earlier test message was delivered"),
-        None => Finding::open(format!("Message {id} is not delivered")).at(at_ms),
-    };
+    let finding =
+        match found.iter().flat_map(|message| &message.events).find(|event| event.event() == MessageEvent::Delivered) {
+            Some(event) => {
+                Finding { time: event.time.clone(), ..Finding::done(format!("Delivered to {}", event.next_hop)) }
+            }
+            None if has_delivered => Finding::done("An earlier test message was delivered"),
+            None => Finding::open(format!("Message {id} is not delivered")).at(at_ms),
+        };
     Ok((finding, found.pop()))
 }
 

@@ -10,6 +10,7 @@ use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::shadow::{has_delivery_lease, wants_copies};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
+use posthouse_proto::words::{NodeState, SingleCause};
 use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{MessageId, SpoolError};
 use tokio::time::Instant;
@@ -61,7 +62,7 @@ pub async fn watch_copies(context: Arc<Context>, report: CopyReport) {
         latest.awaiting_quorum = if has_quorum { 0 } else { context.queue.count_awaiting_lease() };
         since = cause.map(|_| since.unwrap_or_else(Instant::now));
         latest.single_secs = since.map_or(0, |since| since.elapsed().as_secs());
-        cause.unwrap_or_default().clone_into(&mut latest.cause);
+        latest.cause = cause.map(String::from).unwrap_or_default();
         if cause.is_none() {
             latest.single = 0;
         }
@@ -113,16 +114,16 @@ async fn count_single(context: &Context) -> Result<u64, SpoolError> {
 }
 
 /// Why messages of this node may have one copy. `None`: another node has all that it should have.
-fn single_cause(state: &ClusterState, shadow: ShadowStatus, has_quorum: bool) -> Option<&'static str> {
+fn single_cause(state: &ClusterState, shadow: ShadowStatus, has_quorum: bool) -> Option<SingleCause> {
     if !wants_copies(state) && shadow.shadow.is_none() || state.members.len() < 2 || shadow.is_complete {
         return None;
     }
     Some(match shadow {
-        _ if !has_quorum => "no_quorum",
-        ShadowStatus { shadow: None, .. } => "no_node",
-        ShadowStatus { has_no_room: true, .. } => "no_room",
-        ShadowStatus { is_connected: true, .. } => "catching_up",
-        _ => "no_answer",
+        _ if !has_quorum => SingleCause::NoQuorum,
+        ShadowStatus { shadow: None, .. } => SingleCause::NoNode,
+        ShadowStatus { has_no_room: true, .. } => SingleCause::NoRoom,
+        ShadowStatus { is_connected: true, .. } => SingleCause::CatchingUp,
+        _ => SingleCause::NoAnswer,
     })
 }
 
@@ -163,8 +164,8 @@ fn copies_to_move(
         // Older versions keep a drained shadow, and report no facts about mail.
         let is_able = answer.as_ref().and_then(|one| one.mail.as_ref()).is_some_and(|mail| mail.disk_fault.is_empty());
         let is_held = state.shadow_assignment(primary.id).is_some_and(|one| one.holders().any(|id| id == holder.id));
-        let can_take = |other: &v1::Member| other.id != primary.id && other.state == "active" && other.ready;
-        holder.state == "draining" && is_able && is_held && members.iter().any(can_take)
+        let can_take = |other: &v1::Member| other.id != primary.id && other.state() == NodeState::Active && other.ready;
+        holder.state() == NodeState::Draining && is_able && is_held && members.iter().any(can_take)
     };
     members.iter().zip(answers).filter(moves).map(|(primary, _)| primary.name.clone()).collect()
 }
@@ -218,7 +219,7 @@ fn no_place_for_copies(member: &v1::Member) -> Option<Warning> {
     if cause.is_empty() || member.single_copies_secs < EMPTY_SECS_MAX {
         return None;
     }
-    let (why, condition, command) = single_words(cause, shadow);
+    let (why, condition, command) = single_words(member.single_copies_cause(), shadow);
     let risk = mail_risk(WarningKind::OneCopy, format!("{name} accepts messages with one copy"), why);
     Some(risk.about("node", name).remedy(condition, command))
 }
@@ -228,7 +229,10 @@ fn refusing_connectors(survey: &Survey<'_>) -> Vec<Warning> {
     let members = &survey.status.members;
     let has_no_shadow = |member: &&v1::Member| {
         let is_lasting = member.single_copies_secs >= SINGLE_SECS_MAX || !survey.has_quorum();
-        member.state == "active" && is_lasting && !["", "catching_up"].contains(&member.single_copies_cause.as_str())
+        member.state() == NodeState::Active
+            && is_lasting
+            && !member.single_copies_cause.is_empty()
+            && member.single_copies_cause() != SingleCause::CatchingUp
     };
     let refusing: Vec<&v1::Member> =
         members.iter().filter(has_no_shadow).filter(|member| !survey.has_disk_fault(member)).collect();
@@ -236,7 +240,7 @@ fn refusing_connectors(survey: &Survey<'_>) -> Vec<Warning> {
         _ if members.len() == 1 => (String::new(), "the cluster has no second node".to_owned()),
         Some(first) => {
             let names: Vec<&str> = refusing.iter().map(|member| member.name.as_str()).collect();
-            (format!(" on {}", names.join(" and ")), single_words(&first.single_copies_cause, &first.shadow).0)
+            (format!(" on {}", names.join(" and ")), single_words(first.single_copies_cause(), &first.shadow).0)
         }
         None => return Vec::new(),
     };

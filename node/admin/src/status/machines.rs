@@ -3,6 +3,7 @@
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::Member;
 use posthouse_proto::v1;
+use posthouse_proto::words::NodeState;
 use posthouse_runtime::clock::rfc3339;
 
 use super::risks::Survey;
@@ -28,7 +29,7 @@ fn no_node(survey: &Survey<'_>) -> Option<Warning> {
     let reasons: Vec<String> =
         survey.status.members.iter().map(|one| format!("{}: {}", one.name, one.reason)).collect();
     let risk = mail_risk(WarningKind::NoNode, "no node accepts mail", reasons.join("; "));
-    Some(match survey.answered().find(|(member, _)| member.state == "draining") {
+    Some(match survey.answered().find(|(member, _)| member.state() == NodeState::Draining) {
         Some((drained, _)) => risk.remedy("", command!("posthousectl node resume", drained.name)),
         None => risk.remedy("", command!("posthousectl log tail --level warn")),
     })

@@ -14,6 +14,7 @@ use crate::context::Context;
 use crate::peers::member_status::can_vote;
 use crate::peers::shared_addresses::{merged, shared_warnings};
 use crate::peers::strangers::Stranger;
+use crate::words;
 
 /// Collects the status of the cluster and of every member, without mail risks.
 pub(crate) async fn status(context: &Context) -> v1::ClusterStatusReply {
@@ -75,7 +76,7 @@ pub(crate) async fn survey(
             name: member.name.clone(),
             id: member.id,
             role: role.to_owned(),
-            state: member.state.as_str().to_owned(),
+            state: words::node_state(member.state).into(),
             reachable: answer.is_some(),
             has_other_disk: stranger == Some(Stranger::OtherDisk),
             other_cluster_id: if let Some(Stranger::OtherCluster(id)) = stranger { id } else { String::new() },

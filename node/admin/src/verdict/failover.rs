@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use posthouse_client::advice::warning_out;
 use posthouse_policy::advice::{Remedy, Warning, WarningKind, command};
 use posthouse_proto::v1;
+use posthouse_proto::words::NodeState;
 use posthouse_runtime::hosts::{Hosts, host_and_port};
 use tonic::Status;
 
@@ -143,7 +144,7 @@ fn lack_of_room(survey: &Survey<'_>, member: &v1::Member) -> Option<Warning> {
         answer.mail.iter().flat_map(|mail| &mail.large_clients).any(|client| !client.counts_messages)
     };
     let others: Vec<_> =
-        survey.answered().filter(|(other, _)| other.id != member.id && other.state == "active").collect();
+        survey.answered().filter(|(other, _)| other.id != member.id && other.state() == NodeState::Active).collect();
     if others.len() < 2 || !others.iter().all(|(_, answer)| is_short(answer)) {
         return None;
     }

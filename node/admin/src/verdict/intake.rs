@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use posthouse_policy::advice::{Severity, Warning, WarningKind, command};
 use posthouse_proto::v1;
+use posthouse_proto::words::NodeState;
 
 use crate::risk_words::{listed, mail_risk};
 use crate::status::risks::Survey;
@@ -60,13 +61,13 @@ fn ports(report: &v1::FrontReport) -> impl Iterator<Item = u32> {
 fn has_failed(backend: &v1::FrontBackendStatus, port: u32) -> bool {
     let is_in_rotation =
         backend.services_in_rotation.contains(&port) || backend.services.is_empty() && backend.eligible;
-    backend.state == "draining" || !is_in_rotation && !backend.up && backend.failures > 0
+    backend.state() == NodeState::Draining || !is_in_rotation && !backend.up && backend.failures > 0
 }
 
 fn last_failures(report: &v1::FrontReport) -> String {
     let mut nodes = BTreeMap::<&str, Vec<&str>>::new();
     for backend in &report.backends {
-        let why = if backend.state == "draining" { "drained" } else { &backend.last_failure };
+        let why = if backend.state() == NodeState::Draining { "drained" } else { &backend.last_failure };
         nodes.entry(why).or_default().push(&backend.node);
     }
     nodes.iter().map(|(why, nodes)| format!("{}: {why}", listed(nodes))).collect::<Vec<_>>().join("; ")

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use posthouse_policy::advice::{Severity, Warning, WarningKind};
 use posthouse_proto::v1;
+use posthouse_proto::words::MailVerdict;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 
 use crate::cluster::obstacles::Findings;
@@ -37,8 +38,7 @@ const TAKEOVER_MS: i64 = 20_000;
 struct Verdict {
     /// The mail risks, the gravest first, and then the warnings.
     found: Vec<Warning>,
-    /// As `ClusterStatusReply::verdict`.
-    word: &'static str,
+    word: MailVerdict,
     accepted_ms: i64,
     delivered_ms: i64,
 }
@@ -77,7 +77,7 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     pods::adapt(&mut warnings);
 
     let time = |at_ms| if at_ms > 0 { rfc3339(at_ms) } else { String::new() };
-    status.verdict = verdict.word.to_owned();
+    status.verdict = verdict.word.into();
     status.last_accepted_at = time(verdict.accepted_ms);
     status.last_delivered_at = time(verdict.delivered_ms);
     status.has_checked_mail = true;
@@ -119,10 +119,12 @@ fn judge(survey: &Survey<'_>, causes: Vec<Warning>, now_ms: i64) -> Verdict {
     let delivered_ms = flows().map(|flow| flow.delivered_ms).max().unwrap_or(0);
     let gravest = found.first().map_or(Severity::Warning, |risk| risk.kind.severity());
     let word = match gravest {
-        _ if gravest.is_mail_risk() => gravest.word(),
-        _ if !survey.status.healthy => "degraded",
-        _ if now_ms.saturating_sub(delivered_ms) < FLOWING_MS => "flowing",
-        _ => "quiet",
+        Severity::Refused => MailVerdict::Refused,
+        Severity::Waits => MailVerdict::Waits,
+        Severity::AtRisk => MailVerdict::AtRisk,
+        _ if !survey.status.healthy => MailVerdict::Degraded,
+        _ if now_ms.saturating_sub(delivered_ms) < FLOWING_MS => MailVerdict::Flowing,
+        _ => MailVerdict::Quiet,
     };
     Verdict { found, word, accepted_ms, delivered_ms }
 }

@@ -3,6 +3,7 @@
 use posthouse_client::status::front_trouble;
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_proto::v1;
+use posthouse_proto::words::NodeState;
 
 use crate::status::risks::Survey;
 
@@ -13,13 +14,14 @@ pub(super) fn warnings(survey: &Survey<'_>) -> Vec<Warning> {
 
 fn of_node(v1::Member { name, reason, state, .. }: &v1::Member) -> Warning {
     let warning = |kind| Warning::new(kind, format!("{name} is not ready")).because(reason).about("node", name);
-    match state.as_str() {
-        "draining" => warning(WarningKind::NodeDrained).remedy("", command!("posthousectl node resume", name)),
+    match NodeState::of(state) {
+        NodeState::Draining => warning(WarningKind::NodeDrained).remedy("", command!("posthousectl node resume", name)),
         _ => warning(WarningKind::NodeNotReady),
     }
 }
 
 fn of_front(front: &v1::Front) -> Option<Warning> {
-    let kind = if front.state == "draining" { WarningKind::FrontDrained } else { WarningKind::FrontNotReady };
+    let kind =
+        if front.state() == NodeState::Draining { WarningKind::FrontDrained } else { WarningKind::FrontNotReady };
     Some(Warning::new(kind, front_trouble(front)?).about("front", &front.name))
 }

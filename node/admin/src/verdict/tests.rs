@@ -55,12 +55,12 @@ fn judged(facts: Vec<v1::MailFacts>) -> Verdict {
 
 #[test]
 fn mail_waits_after_a_minute_without_a_delivery() {
-    assert_eq!(judged(vec![by_hub(due("a", 59))]).word, "quiet");
+    assert_eq!(judged(vec![by_hub(due("a", 59))]).word.as_str(), "quiet");
     let verdict = judged(vec![by_hub(due("a", 60)), by_hub(due("bc", 5))]);
     let risk = &verdict.found[0];
     assert_eq!(risk.text(), "3 messages wait for hub.example:25: connection refused; route out, on n1 and n2, for 1m");
     assert_eq!(
-        (verdict.word, risk.key().as_str(), risk.lasted_secs),
+        (verdict.word.as_str(), risk.key().as_str(), risk.lasted_secs),
         ("waits", "waits_for_next_hop:hub.example:25", 60)
     );
 }
@@ -83,7 +83,7 @@ fn a_route_by_mx_needs_several_domains() {
         ("ABC", "DE", true),
     ] {
         let verdict = judged(vec![route(due(first, 90)), route(due(second, 90))]);
-        assert_eq!(verdict.word == "waits", waits, "{first} {second}");
+        assert_eq!(verdict.word.as_str() == "waits", waits, "{first} {second}");
     }
     let with_success = judged(vec![route(due("ab", 90)), route(due("c", 90)), route(delivering())]);
     assert!(with_success.found.is_empty(), "{with_success:?}");
@@ -96,7 +96,7 @@ fn a_route_by_mx_for_one_domain_needs_only_that_domain() {
         let routes = Arc::new([("out".to_owned(), Versioned { revision: 1, value: Arc::new(out) })].into());
         let state = ClusterState { routes, ..ClusterState::default() };
         let verdict = judged_in(&state, vec![route(due(letters, 90))], Vec::new(), Vec::new());
-        assert_eq!(verdict.word == "waits", waits, "{space} {letters}");
+        assert_eq!(verdict.word.as_str() == "waits", waits, "{space} {letters}");
     }
 }
 
@@ -119,9 +119,12 @@ fn what_is_not_counted_is_not_healthy() {
         flow: Some(v1::MailFlow { counted_secs_ago, ..Default::default() }),
         ..member(Vec::new())
     };
-    assert_eq!([None, Some(60), Some(10)].map(|ago| judged(vec![counted(ago)]).word), ["at_risk", "at_risk", "quiet"]);
+    assert_eq!(
+        [None, Some(60), Some(10)].map(|ago| judged(vec![counted(ago)]).word.as_str()),
+        ["at_risk", "at_risk", "quiet"]
+    );
     let older = judged(vec![v1::MailFacts::default()]);
-    assert_eq!((older.word, older.found[0].kind), ("quiet", WarningKind::Waiting), "its upgrade must go on");
+    assert_eq!((older.word.as_str(), older.found[0].kind), ("quiet", WarningKind::Waiting), "its upgrade must go on");
 }
 
 #[test]
@@ -130,7 +133,7 @@ fn only_a_recent_delivery_is_called_flowing() {
         flow: Some(v1::MailFlow { delivered_ms: NOW_MS - ago_ms, counted_secs_ago: Some(0), ..Default::default() }),
         ..member(Vec::new())
     };
-    assert_eq!([1000, FLOWING_MS].map(|ago_ms| judged(vec![delivered(ago_ms)]).word), ["flowing", "quiet"]);
+    assert_eq!([1000, FLOWING_MS].map(|ago_ms| judged(vec![delivered(ago_ms)]).word.as_str()), ["flowing", "quiet"]);
 }
 
 #[test]
@@ -173,7 +176,7 @@ fn front(letter: char) -> v1::Front {
 fn mail_is_refused_if_devices_reach_no_front_with_a_node() {
     let judged = |letters: &str, causes| judged_with(Vec::new(), letters.chars().map(front).collect(), causes);
     for (letters, is_refused) in [("u", false), ("n", false), ("du", false), ("dU", false), ("d", true), ("Du", true)] {
-        assert_eq!(judged(letters, Vec::new()).word == "refused", is_refused, "{letters}");
+        assert_eq!(judged(letters, Vec::new()).word.as_str() == "refused", is_refused, "{letters}");
     }
     assert_eq!(judged("d", Vec::new()).found[0].text(), "d has no node for port 25: n1: connection refused");
     assert_eq!(judged("d", vec![Warning::new(WarningKind::NoNode, "all are drained")]).found.len(), 1);

@@ -6,6 +6,7 @@ use posthouse_policy::connector::{RemoteIpRange, guard_counts};
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{AllowlistEntry, ClusterState, ObjectKey, Settings};
 use posthouse_proto::v1;
+use posthouse_proto::words::ObjectChange;
 use serde_json::Value;
 
 /// Objects in the answer to a dry run.
@@ -25,9 +26,9 @@ pub(crate) fn differences(
 pub(crate) fn difference(key: &ObjectKey, before: Option<String>, after: Option<String>) -> Option<v1::ObjectDiff> {
     let change = match (&before, &after) {
         _ if before == after => return None,
-        (None, _) => "created",
-        (_, None) => "deleted",
-        _ => "changed",
+        (None, _) => ObjectChange::Created,
+        (_, None) => ObjectChange::Deleted,
+        _ => ObjectChange::Changed,
     };
     let (before, after) = (fields(key, before), fields(key, after));
     let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
@@ -38,10 +39,10 @@ pub(crate) fn difference(key: &ObjectKey, before: Option<String>, after: Option<
     });
     let fields: Vec<_> = fields.collect();
     // The same values, stored differently by an older version.
-    if change == "changed" && fields.is_empty() {
+    if change == ObjectChange::Changed && fields.is_empty() {
         return None;
     }
-    Some(v1::ObjectDiff { object: key.to_string(), change: change.to_owned(), fields })
+    Some(v1::ObjectDiff { object: key.to_string(), change: change.into(), fields })
 }
 
 pub(crate) fn fields(key: &ObjectKey, json: Option<String>) -> BTreeMap<String, Value> {

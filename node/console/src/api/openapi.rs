@@ -3,16 +3,21 @@
 
 use std::collections::BTreeMap;
 
+use posthouse_policy::advice::WarningKind;
 use posthouse_proto::json::JsonCall;
 use posthouse_proto::schema::{FieldKind, FieldSchema, FieldShape, MessageSchema, messages};
+use posthouse_proto::words;
 use serde_json::{Map, Value, json};
 
 use crate::caller::RoleOf;
 
 const ABOUT: &str = "The calls of posthousectl by HTTPS. Each call names the lowest role of a token that may make it, \
     also in x-role: certificate, viewer, helpdesk, operator or admin. Requests may also use protobuf's JSON mapping. \
-    An unknown field in a request is an error; later versions add fields to replies. Times are RFC 3339 in UTC, \
-    unless a name ends in _ms or _secs.";
+    An unknown field in a request is an error; later versions add fields to replies, and words to the lists \
+    in x-extensible-enum. Times are RFC 3339 in UTC, unless a name ends in _ms or _secs.";
+
+/// With `enum`, a generated client would fail on a word of a later version.
+const WORDS: &str = "x-extensible-enum";
 
 /// The errors that every call may have.
 const FAILURES: [(&str, &str); 11] = [
@@ -98,7 +103,11 @@ fn object(message: &MessageSchema) -> Value {
     let mut properties = Map::new();
     for field in message.fields {
         let Some(oneof) = field.oneof else {
-            properties.insert(field.name.to_owned(), property(field));
+            let mut schema = property(field);
+            if let Some(words) = words_of(message, field) {
+                schema[WORDS] = words.into();
+            }
+            properties.insert(field.name.to_owned(), schema);
             continue;
         };
         let around = json!({
@@ -112,6 +121,18 @@ fn object(message: &MessageSchema) -> Value {
         schema["description"] = sentence(message.comment).into();
     }
     schema
+}
+
+fn words_of(message: &MessageSchema, field: &FieldSchema) -> Option<Vec<&'static str>> {
+    let of_risks = message.name == messages::MailRisk.name;
+    if field.name != "kind" || !(of_risks || message.name == messages::Warning.name) {
+        return words::of_field(message.name, field.name).map(<[_]>::to_vec);
+    }
+    let kinds = WarningKind::ALL.iter().filter(|kind| kind.severity().is_mail_risk() == of_risks);
+    let mut words: Vec<&str> = kinds.map(|kind| kind.word()).collect();
+    words.sort_unstable();
+    words.dedup();
+    Some(words)
 }
 
 fn property(field: &FieldSchema) -> Value {

@@ -8,6 +8,7 @@ use posthouse_policy::setting::{Kind, Record, Setting};
 use posthouse_policy::state::Settings;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
+use posthouse_proto::words::NodeState;
 
 use super::call::{Call, Outcome};
 use super::plan::{Form, Plan, Sequel, Undo};
@@ -31,15 +32,18 @@ pub(super) fn is_first(visit: &Visit, first: &str, second: &str) -> Result<bool,
 /// Drains or resumes a node or a front; `call` gets its name and state.
 fn machine(visit: &Visit, noun: &str, call: impl FnOnce(String, String) -> Call) -> Result<Plan, Failure> {
     let (name, drains) = (visit.params.needed("name")?, is_first(visit, "drain", "resume")?);
-    let (verb, label, state, opposite) =
-        if drains { ("drain", "Drain", "draining", "resume") } else { ("resume", "Resume", "active", "drain") };
+    let (verb, label, state, opposite) = if drains {
+        ("drain", "Drain", NodeState::Draining, "resume")
+    } else {
+        ("resume", "Resume", NodeState::Active, "drain")
+    };
     let undo = Undo::Opposite(url(&visit.path, &[("name", &name), ("verb", opposite)]));
     let (title, done, command) = (
         format!("{label} {name}"),
-        format!("{name} is {state}"),
+        format!("{name} is {}", state.as_str()),
         Command::new(&format!("{noun} {verb}")).argument(&name),
     );
-    Ok(Plan { undo, ..Plan::new(title, done, command, call(name, state.to_owned()), "/nodes") })
+    Ok(Plan { undo, ..Plan::new(title, done, command, call(name, state.into()), "/nodes") })
 }
 
 pub(super) async fn node(visit: &Visit) -> Result<Plan, Failure> {

@@ -5,6 +5,7 @@ use posthouse_client::connector::values;
 use posthouse_client::shortcuts::{ANONYMOUS_RELAY, Auth, Policy, Relay, Shortcuts, has, is_anonymous, offers_login};
 use posthouse_policy::connector::AuthMechanism;
 use posthouse_proto::v1;
+use posthouse_proto::words::RelayScope;
 
 use super::connector_use::Demand;
 use crate::failure::Failure;
@@ -131,8 +132,8 @@ pub(super) fn demands(present: &v1::Connector, changed: &v1::Connector) -> Vec<D
     let admits = has(&policy.permission_groups, "anonymous_users") || has(&policy.rights, "anonymous:submit");
     let all = [
         (Demand::Tls, changed.require_tls()),
-        (Demand::OwnDomains, present.relay == "external" && !has(&policy.rights, ANONYMOUS_RELAY)),
-        (Demand::Login, present.relay != "none" && !admits),
+        (Demand::OwnDomains, present.relay() == RelayScope::External && !has(&policy.rights, ANONYMOUS_RELAY)),
+        (Demand::Login, present.relay() != RelayScope::None && !admits),
     ];
     all.into_iter().filter_map(|(demand, is_new)| is_new.then_some(demand)).collect()
 }

@@ -7,6 +7,7 @@ use posthouse_policy::backup::PASSPHRASE_LENGTH_MIN;
 use posthouse_policy::state::Task;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
+use posthouse_proto::words::StepState;
 
 use crate::failure::Failure;
 use crate::ui::command::Command;
@@ -20,7 +21,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
 
 async fn show(visit: &Visit, failure: Option<&Failure>) -> Result<Page, Failure> {
     let setup = visit.setup().await?;
-    let last = setup.steps.iter().find(|step| step.name == "backup" && step.state == "done");
+    let last = setup.steps.iter().find(|step| step.name == "backup" && step.state() == StepState::Done);
     let content = html! {
         div { h1 { "Backup" } p.muted {
             @if let Some(last) = last { "The last backup was made at " (moment(&last.time)) "." } @else { "No backup is on record." }

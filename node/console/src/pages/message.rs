@@ -9,6 +9,7 @@ use posthouse_client::time_zone;
 use posthouse_client::words::{Tone, size};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, QueueShowReply, Refusal, TraceEvent, TracedMessage};
+use posthouse_proto::words::{MessageEvent, MessageStatus, QueueState};
 use posthouse_smtp::mail::HopName;
 
 use crate::failure::Failure;
@@ -28,16 +29,18 @@ const EVER_SECS: u64 = 10 * 365 * 24 * 3600;
 const LINES_MAX: usize = 200;
 
 pub(super) fn state(message: &TracedMessage) -> (Tone, &'static str) {
-    match message.status.as_str() {
-        "delivered" => (Tone::Good, "delivered"),
-        "queued" | "deferred" if !message.held_by.is_empty() => (Tone::Warning, "held"),
-        "queued" => (Tone::Warning, "queued"),
-        "deferred" => (Tone::Warning, "deferred"),
-        "unknown" => (Tone::Warning, OUTCOME_UNKNOWN),
-        "discarded" => (Tone::Warning, "discarded"),
-        "deleted" => (Tone::Bad, "deleted"),
-        _ if !message.kept && message.events.iter().any(|event| event.event == "resent") => (Tone::Warning, SENT_AGAIN),
-        "partial" => (Tone::Bad, "partly failed"),
+    match message.status() {
+        MessageStatus::Delivered => (Tone::Good, "delivered"),
+        MessageStatus::Queued | MessageStatus::Deferred if !message.held_by.is_empty() => (Tone::Warning, "held"),
+        MessageStatus::Queued => (Tone::Warning, "queued"),
+        MessageStatus::Deferred => (Tone::Warning, "deferred"),
+        MessageStatus::Unknown => (Tone::Warning, OUTCOME_UNKNOWN),
+        MessageStatus::Discarded => (Tone::Warning, "discarded"),
+        MessageStatus::Deleted => (Tone::Bad, "deleted"),
+        _ if !message.kept && message.events.iter().any(|event| event.event() == MessageEvent::Resent) => {
+            (Tone::Warning, SENT_AGAIN)
+        }
+        MessageStatus::Partial => (Tone::Bad, "partly failed"),
         _ => (Tone::Bad, "failed"),
     }
 }
@@ -98,7 +101,7 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), 
                         (changes(visit, "", &possible))
                     }
                 }
-                @if matches!(message.status.as_str(), "queued" | "deferred" | "unknown") { (missing) }
+                @if message.status().is_waiting() || message.status() == MessageStatus::Unknown { (missing) }
                 (answer(tone, &first, &more))
                 dl.facts {
                     div { dt { "From" } dd { (text(sender(&message.sender))) } }
@@ -147,10 +150,9 @@ pub(super) fn refused(refusal: &Refusal) -> Markup {
 
 /// What became of a message. "Delivered" means that the next hop accepted it, so that server is named.
 fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, String) {
-    let of_kind = |kinds: &'static [&'static str]| {
-        message.events.iter().filter(move |event| kinds.contains(&event.event.as_str()))
-    };
-    let delivered = of_kind(&["delivered"]).map(|event| &event.recipient).collect::<BTreeSet<_>>().len();
+    let of_kind =
+        |kinds: &'static [MessageEvent]| message.events.iter().filter(move |event| kinds.contains(&event.event()));
+    let delivered = of_kind(&[MessageEvent::Delivered]).map(|event| &event.recipient).collect::<BTreeSet<_>>().len();
     let some = match delivered {
         0 => "Not delivered".to_owned(),
         _ => format!("Delivered to {delivered} of {}", count(message.recipients.len() as u64, "recipient")),
@@ -163,7 +165,7 @@ fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, S
             "No queue has the message, and no record has its end. Ask the recipient.".to_owned(),
         ),
         "delivered" => {
-            let last = last(&["delivered"]);
+            let last = last(&[MessageEvent::Delivered]);
             let whom = if let [one] = message.recipients.as_slice() {
                 one.clone()
             } else {
@@ -179,8 +181,10 @@ fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, S
             )
         }
         "queued" | "deferred" | "held" => {
-            let error =
-                queued.message.as_ref().map_or_else(|| last(&["deferred"]).reply, |message| message.last_error.clone());
+            let error = queued
+                .message
+                .as_ref()
+                .map_or_else(|| last(&[MessageEvent::Deferred]).reply, |message| message.last_error.clone());
             let cause = match error.as_str() {
                 _ if !queued.held_by.is_empty() => format!("It is held: {}", sentence(&holder(&queued.held_by))),
                 _ if word == "held" => format!("It is held: {}", sentence(&message.held_by)),
@@ -190,13 +194,13 @@ fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, S
             (format!("{some}{}. There is no need to send it again.", if delivered == 0 { " yet" } else { "" }), cause)
         }
         "discarded" => ("Not delivered. An alias discards mail to this address.".to_owned(), String::new()),
-        "deleted" => (format!("{some}. An administrator deleted it."), last(&["deleted"]).detail),
+        "deleted" => (format!("{some}. An administrator deleted it."), last(&[MessageEvent::Deleted]).detail),
         SENT_AGAIN => (
             "It failed, and was sent again as a new message.".to_owned(),
-            sentence(&format!("sent {}", last(&["resent"]).detail)),
+            sentence(&format!("sent {}", last(&[MessageEvent::Resent]).detail)),
         ),
         _ => {
-            let last = last(&["failed", "expired"]);
+            let last = last(&[MessageEvent::Failed, MessageEvent::Expired]);
             let kept = if message.kept { " It is kept, and can be sent again from here." } else { "" };
             (format!("{some}.{kept}"), format!("It failed for {}: {}", last.recipient, evidence(&last)))
         }
@@ -248,23 +252,26 @@ impl Line {
         let whom = |word: &str| {
             if event.recipient.is_empty() { String::new() } else { format!(" {word} {}", event.recipient) }
         };
-        let (tone, symbol, title) = match event.event.as_str() {
-            "accepted" => (None, "in", "Accepted".to_owned()),
-            "delivered" => (Some(Tone::Good), "ok", format!("Delivered{}", whom("to"))),
-            "deferred" => (Some(Tone::Warning), "clock", format!("Deferred{}", whom("for"))),
-            "failed" | "expired" | "deleted" | "quarantined" => {
+        let (tone, symbol, title) = match event.event() {
+            MessageEvent::Accepted => (None, "in", "Accepted".to_owned()),
+            MessageEvent::Delivered => (Some(Tone::Good), "ok", format!("Delivered{}", whom("to"))),
+            MessageEvent::Deferred => (Some(Tone::Warning), "clock", format!("Deferred{}", whom("for"))),
+            MessageEvent::Failed | MessageEvent::Expired | MessageEvent::Deleted | MessageEvent::Quarantined => {
                 (Some(Tone::Bad), "no", format!("{}{}", capital(&event.event), whom("for")))
             }
-            "taken_over" => (None, "swap", format!("Node {} took it over", event.node)),
-            "dsn" => (None, "mail", "A report was sent".to_owned()),
-            "resent" => (None, "out", "Sent again".to_owned()),
-            other => (None, "dash", capital(&other.replace('_', " "))),
+            MessageEvent::TakenOver => (None, "swap", format!("Node {} took it over", event.node)),
+            MessageEvent::Dsn => (None, "mail", "A report was sent".to_owned()),
+            MessageEvent::Resent => (None, "out", "Sent again".to_owned()),
+            _ => (None, "dash", capital(&event.event.replace('_', " "))),
         };
         let ways =
             [("through", &message.front), ("by connector", &message.connector), ("with the login", &message.user)];
         let ways = ways.iter().filter(|(_, name)| !name.is_empty()).map(|(word, name)| format!("{word} {name}"));
-        let detail =
-            if event.event == "accepted" { capital(&ways.collect::<Vec<_>>().join(", ")) } else { evidence(event) };
+        let detail = if event.event() == MessageEvent::Accepted {
+            capital(&ways.collect::<Vec<_>>().join(", "))
+        } else {
+            evidence(event)
+        };
         Self {
             time: event.time.clone(),
             node: event.node.clone(),
@@ -307,19 +314,19 @@ pub(super) fn short_timeline(message: &TracedMessage) -> Markup {
 /// The events, with equal attempts of a node as one line, and the next attempt.
 fn timeline(message: &TracedMessage, queued: &QueueShowReply) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
-    for event in message.events.iter().filter(|event| event.event != "attempt") {
+    for event in message.events.iter().filter(|event| event.event() != MessageEvent::Attempt) {
         let line = Line::of(event, message);
         let before = lines
             .iter_mut()
             .rev()
             .take(LINES_MAX)
-            .find(|before| event.event == "deferred" && before.title == line.title);
+            .find(|before| event.event() == MessageEvent::Deferred && before.title == line.title);
         match before.filter(|before| (&before.node, &before.detail) == (&line.node, &line.detail)) {
             Some(same) => same.repeats = Some((same.repeats.as_ref().map_or(1, |(more, _)| more + 1), line.time)),
             None => lines.push(line),
         }
     }
-    if let Some(next) = queued.message.as_ref().filter(|next| next.state == "retry") {
+    if let Some(next) = queued.message.as_ref().filter(|next| next.state() == QueueState::Retry) {
         let (time, node, title) = (
             next.next_attempt_at.clone(),
             next.node.clone(),

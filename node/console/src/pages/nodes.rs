@@ -8,6 +8,7 @@ use posthouse_policy::advice::command;
 use posthouse_policy::state::Member as StoredMember;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, ClusterStatusReply, Front, Member};
+use posthouse_proto::words::NodeState;
 
 use super::overview::verdict;
 use crate::failure::Failure;
@@ -32,7 +33,8 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let watched = visit.params.text("node");
     let of_watched = switch_off(visit, &status, watched).await;
     let mut of_others = Vec::new();
-    for member in status.members.iter().filter(|member| member.state == "draining" && member.name != watched) {
+    for member in status.members.iter().filter(|member| member.state() == NodeState::Draining && member.name != watched)
+    {
         of_others.push(switch_off(visit, &status, &member.name).await);
     }
     let content = html! {
@@ -86,7 +88,7 @@ async fn switch_off(visit: &Visit, status: &ClusterStatusReply, name: &str) -> M
     let is_empty =
         left == Left::default() && status.revision >= member.applied && label != Some(StoredMember::QUEUE_MOVES);
     match member {
-        _ if member.state != "draining" => not_yet("It is not drained."),
+        _ if member.state() != NodeState::Draining => not_yet("It is not drained."),
         _ if !member.reachable && label == Some(StoredMember::QUEUE_MOVED) => answer(
             Tone::Good,
             &format!("{name} is drained and does not answer."),
@@ -120,8 +122,8 @@ fn checked(Member { name, quarantined, .. }: &Member, reply: &v1::CheckNodeReply
     answer(tone, &format!("{name} can be switched off."), format!("{left} {}", sentences(&reply.warnings)).trim_end())
 }
 
-fn drain_or_resume(visit: &Visit, path: &str, name: &str, state: &str) -> Markup {
-    let (label, verb) = if state == "active" { ("Drain", "drain") } else { ("Resume", "resume") };
+fn drain_or_resume(visit: &Visit, path: &str, name: &str, state: NodeState) -> Markup {
+    let (label, verb) = if state == NodeState::Active { ("Drain", "drain") } else { ("Resume", "resume") };
     changes(visit, name, &[begin(label, path, &[("name", name), ("verb", verb)])])
 }
 
@@ -130,10 +132,10 @@ fn node(visit: &Visit, member: &Member) -> Markup {
     let known = |number: u64| if member.reachable { grouped(number) } else { "-".to_owned() };
     html! {
         th scope="row" { (member.name) p.muted.plain { (member.address) } }
-        td { (badge(tone, state)) @if !member.ready && member.state == "active" { p.muted { (text(&member.reason)) } } }
+        td { (badge(tone, state)) @if !member.ready && member.state() == NodeState::Active { p.muted { (text(&member.reason)) } } }
         td { (known(member.sessions)) } td { (known(member.queued)) } td { (copies(member).0) } td { (member.role) } td { (text(&member.version)) }
         td { div.row {
-            (drain_or_resume(visit, "/change/node", &member.name, &member.state))
+            (drain_or_resume(visit, "/change/node", &member.name, member.state()))
             @if !member.reachable { (changes(visit, &member.name, &[begin("Replace", "/change/add-machine", &[("replaces", &member.name)])])) }
         } }
     }
@@ -145,6 +147,6 @@ fn front(visit: &Visit, front: &Front) -> Markup {
         th scope="row" { (front.name) }
         td { (badge(tone, state)) @if let Some(trouble) = front_trouble(front) { p.muted { (text(&trouble)) } } }
         td { (grouped(report.sessions)) } td { (report.virtual_addresses.join(", ")) } td { (text(&report.version)) }
-        td { div.row { (drain_or_resume(visit, "/change/front", &front.name, &front.state)) } }
+        td { div.row { (drain_or_resume(visit, "/change/front", &front.name, front.state())) } }
     }
 }

@@ -6,8 +6,10 @@ use posthouse_client::messages::{hop_error, messages};
 use posthouse_client::parse::grouped;
 use posthouse_client::status::{copies, effect_words, front_state, node_state};
 use posthouse_client::words::Tone;
+use posthouse_policy::advice::WarningKind;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, ClusterStatusReply, DeviceTotals, ListDevicesReply, QueueShapeReply};
+use posthouse_proto::words::{MailVerdict, NodeState, RiskEffect};
 
 use super::history::latest;
 use crate::failure::Failure;
@@ -65,7 +67,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
 
 pub(super) fn verdict(status: &ClusterStatusReply) -> (Tone, String, String) {
     if let Some(risk) = status.mail_risks.first() {
-        let tone = if risk.effect == "refused" { Tone::Bad } else { Tone::Warning };
+        let tone = if risk.effect() == RiskEffect::Refused { Tone::Bad } else { Tone::Warning };
         return (tone, capital(effect_words(risk)), sentence(&format!("{}: {}", risk.summary, risk.cause)));
     }
     let (all, serving) =
@@ -80,7 +82,7 @@ pub(super) fn verdict(status: &ClusterStatusReply) -> (Tone, String, String) {
         1 => "one may fail".to_owned(),
         more => format!("{more} may fail"),
     };
-    let mut answering = status.members.iter().filter(|member| member.reachable && member.state == "active");
+    let mut answering = status.members.iter().filter(|member| member.reachable && member.state() == NodeState::Active);
     let has_copies = all > 1 && answering.all(|member| !member.shadow.is_empty() && copies(member).1);
     let detail = format!(
         "{nodes}, and {may_fail}.{}",
@@ -90,9 +92,9 @@ pub(super) fn verdict(status: &ClusterStatusReply) -> (Tone, String, String) {
         "" => "No message was delivered since the nodes started.".to_owned(),
         time => format!("The last delivery was {} ago.", distance(time)),
     };
-    match status.verdict.as_str() {
-        "flowing" => (Tone::Good, "Mail is flowing".to_owned(), format!("{last} {detail}")),
-        "quiet" => (Tone::Good, "Ready for mail".to_owned(), format!("{last} {detail}")),
+    match status.verdict() {
+        MailVerdict::Flowing => (Tone::Good, "Mail is flowing".to_owned(), format!("{last} {detail}")),
+        MailVerdict::Quiet => (Tone::Good, "Ready for mail".to_owned(), format!("{last} {detail}")),
         _ => (Tone::Warning, "The cluster needs attention".to_owned(), detail),
     }
 }
@@ -167,7 +169,11 @@ fn attention(
     let (mut all, totals) = (Vec::new(), devices.totals.clone().unwrap_or_default());
     let verb = |number: u64, one: &'static str, many: &'static str| if number == 1 { one } else { many };
     for risk in &status.mail_risks {
-        let link = if risk.kind == "route_fails" { ("Open routes", "/routes") } else { ("Open nodes", "/nodes") };
+        let link = if risk.kind == WarningKind::RouteFails.word() {
+            ("Open routes", "/routes")
+        } else {
+            ("Open nodes", "/nodes")
+        };
         all.push(remedied(visit, Tone::Bad, [&risk.summary, &risk.cause], &risk.remedies, Some(link)));
     }
     if let Some((device, refusal)) =
@@ -178,7 +184,8 @@ fn attention(
         all.push(item(Tone::Bad, "no", &title, detail, Some(("See why", "/devices?state=refused"))));
     }
     // A route that has stopped has one row above, and would have a row for each of its domains here.
-    let domains_max = if status.mail_risks.iter().any(|risk| risk.kind == "waits_for_next_hop") { 0 } else { FEW };
+    let domains_max =
+        if status.mail_risks.iter().any(|risk| risk.kind == WarningKind::WaitsForNextHop.word()) { 0 } else { FEW };
     for row in queue.rows.iter().filter(|row| !row.last_error.is_empty()).take(domains_max) {
         let more = if queue.more.is_empty() { "" } else { "more than " };
         let title = format!("{more}{} {} for {}", messages(row.total), verb(row.total, "waits", "wait"), row.key);
@@ -190,7 +197,7 @@ fn attention(
             Some(("Open queue", "/queue")),
         ));
     }
-    if held.letters > 0 || status.warning_details.iter().any(|warning| warning.kind == "held") {
+    if held.letters > 0 || status.warning_details.iter().any(|warning| warning.kind == WarningKind::Held.word()) {
         let title = match held.more.is_empty() {
             true => format!("{} {} held", messages(held.letters), verb(held.letters, "is", "are")),
             false => "messages are held".to_owned(),
@@ -224,17 +231,13 @@ fn attention(
             Some(("See devices", "/devices?state=silent")),
         ));
     }
-    for warning in
-        status.warning_details.iter().filter(|warning| !matches!(warning.kind.as_str(), "waiting" | "failed" | "held"))
-    {
-        let link = match warning.kind.as_str() {
-            "node" | "front" | "clock" | "certificate" => Some(("Open nodes", "/nodes")),
-            "route" => Some(("Open routes", "/routes")),
-            "connector" | "shared_address" => Some(("Open connectors", "/connectors")),
-            "quota" => Some(("Open queue", "/queue")),
-            "settings" => Some(("Open settings", "/settings")),
-            _ => None,
-        };
+    for warning in &status.warning_details {
+        // Each kind stands for all kinds with its word.
+        let is_like = |kinds: &[WarningKind]| kinds.iter().any(|kind| kind.word() == warning.kind);
+        if is_like(&[WarningKind::Waiting, WarningKind::FailedKept, WarningKind::Held]) {
+            continue;
+        }
+        let link = WARNING_PAGES.iter().find(|(kinds, _)| is_like(kinds)).map(|(_, link)| *link);
         all.push(remedied(visit, Tone::Warning, [&warning.text, ""], &warning.remedies, link));
     }
     all
@@ -283,3 +286,15 @@ fn path(status: &ClusterStatusReply, totals: &DeviceTotals, [queue, held]: [&Que
         }
     }
 }
+
+/// The link beside a warning: its label and its page.
+const WARNING_PAGES: [(&[WarningKind], (&str, &str)); 5] = [
+    (
+        &[WarningKind::Node, WarningKind::FrontNotReady, WarningKind::Clock, WarningKind::CertificateExpires],
+        ("Open nodes", "/nodes"),
+    ),
+    (&[WarningKind::SecretExpires], ("Open routes", "/routes")),
+    (&[WarningKind::UnencryptedLogins, WarningKind::SharedAddress], ("Open connectors", "/connectors")),
+    (&[WarningKind::Quota], ("Open queue", "/queue")),
+    (&[WarningKind::NoPostmaster], ("Open settings", "/settings")),
+];

@@ -4,6 +4,7 @@ use maud::html;
 use posthouse_client::words::{Tone, logins, or_dash};
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
+use posthouse_proto::words::AccessState;
 
 use crate::failure::Failure;
 use crate::ui::command::Command;
@@ -30,7 +31,8 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
         rows: all.iter().map(|person| row(visit, person, details(person))).collect(),
         empty: "There are none.",
     };
-    let admins = all.iter().filter(|person| person.role == "admin" && person.state == "active").count() as u64;
+    let admins =
+        all.iter().filter(|person| person.role == "admin" && person.state() == AccessState::Active).count() as u64;
     let lead =
         format!("{} may change everything. A new role applies from the person's next click.", count(admins, "admin"));
     let content = |table| {
@@ -57,14 +59,15 @@ pub(crate) async fn tokens(visit: &Visit) -> Result<Answer, Failure> {
             .collect(),
         empty: "There is no token yet.",
     };
-    let active = all.iter().filter(|token| token.state == "active").count() as u64;
+    let active = all.iter().filter(|token| token.state() == AccessState::Active).count() as u64;
     let lead = format!("{} can call the JSON API and gRPC.", count(active, "token"));
     let top = head(visit, "API tokens", &[begin("New token", "/change/new-token", &[])], &lead);
     list.answer(visit, |table| Page::new("API tokens", html! { (top) (table) (Command::new("api-token list")) }))
 }
 
 fn row(visit: &Visit, person: &v1::Administrator, [first, second]: [Cell; 2]) -> Vec<Cell> {
-    let (label, verb) = if person.state == "disabled" { ("Enable", "enable") } else { ("Disable", "disable") };
+    let (label, verb) =
+        if person.state() == AccessState::Disabled { ("Enable", "enable") } else { ("Disable", "disable") };
     let switched = [("name", person.name.as_str()), ("verb", verb)];
     let buttons = [
         begin("Change role", "/change/role", &switched[..1]),
@@ -74,7 +77,7 @@ fn row(visit: &Visit, person: &v1::Administrator, [first, second]: [Cell; 2]) ->
     vec![
         Cell::text(&person.name),
         Cell::text(&person.role).noted(&person.certificate),
-        Cell::badge(if person.state == "active" { Tone::Good } else { Tone::Warning }, &person.state),
+        Cell::badge(if person.state() == AccessState::Active { Tone::Good } else { Tone::Warning }, &person.state),
         first,
         second,
         Cell::time(&person.expires_at),

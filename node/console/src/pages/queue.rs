@@ -6,6 +6,7 @@ use posthouse_client::parse::grouped;
 use posthouse_client::words::Tone;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, QueueShapeReply, QueueShapeRow, QueuedMessage};
+use posthouse_proto::words::QueueState;
 
 use crate::failure::Failure;
 use crate::params::url;
@@ -168,13 +169,13 @@ fn changes_of(visit: &Visit, selection: &Selection<'_>) -> Markup {
 }
 
 fn message(message: &QueuedMessage) -> Markup {
-    let tone = if matches!(message.state.as_str(), "retry" | "held") { Tone::Warning } else { Tone::Good };
+    let tone = if matches!(message.state(), QueueState::Retry | QueueState::Held) { Tone::Warning } else { Tone::Good };
     html! {
         th scope="row" { a href=(url("/messages", &[("id", &message.id)])) { (when(&message.received_at)) span.unseen { ", message " (message.id) } } }
         td { (short(sender(&message.sender))) }
         td { (short(&recipients(&message.recipients))) }
-        td { (badge(tone, if message.state == "retry" { "deferred" } else { &message.state })) }
-        td { @if message.state == "retry" { (when(&message.next_attempt_at)) } }
+        td { (badge(tone, if message.state() == QueueState::Retry { "deferred" } else { &message.state })) }
+        td { @if message.state() == QueueState::Retry { (when(&message.next_attempt_at)) } }
         td { (short(&hop_error(&message.last_error))) }
     }
 }

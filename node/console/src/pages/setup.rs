@@ -5,6 +5,7 @@ use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, SetupStep};
+use posthouse_proto::words::{MessageStatus, StepState};
 
 use super::clients::server::{Server, console_host};
 use super::receiving::directories;
@@ -64,11 +65,11 @@ async fn show(visit: &Visit, failed: Option<(&str, &Failure)>) -> Result<Page, F
     let (setup, status, basics) = tokio::try_join!(visit.setup(), visit.status(), visit.basics())?;
     let certificates = visit.ask(rpc::ListCertificates, &v1::ListRequest::default()).await?.certificates;
     let (route, Progress { done, needed, .. }) = (visit.route(&setup.route).await.ok(), Progress::of(&setup));
-    let next = setup.steps.iter().find(|step| step.state == "open").map(|step| step.name.as_str());
+    let next = setup.steps.iter().find(|step| step.state() == StepState::Open).map(|step| step.name.as_str());
     // The links between the kinds of exports come back to their step.
     let unfolded = if visit.params.text("product").is_empty() { next } else { Some("devices") };
     let unfolded = if failure_of(basics::STEP).is_some() { Some(basics::STEP) } else { unfolded };
-    let is_delivered = setup.test_message.as_ref().is_some_and(|message| message.status == "delivered");
+    let is_delivered = setup.test_message.as_ref().is_some_and(|message| message.status() == MessageStatus::Delivered);
     let content = html! {
         div.row {
             div {
@@ -113,9 +114,9 @@ pub(crate) fn title(name: &str) -> &str {
 
 fn summary(number: usize, step: &SetupStep, is_next: bool) -> Markup {
     html! { summary {
-        @match step.state.as_str() {
-            "done" => span.mark.good { (icon("ok")) span.unseen { "Done: " } },
-            "declined" => (mark(None, "dash")),
+        @match step.state() {
+            StepState::Done => span.mark.good { (icon("ok")) span.unseen { "Done: " } },
+            StepState::Declined => (mark(None, "dash")),
             _ => span.mark.now[is_next] { (number) },
         }
         span {
@@ -123,8 +124,8 @@ fn summary(number: usize, step: &SetupStep, is_next: bool) -> Markup {
             span.muted.small { (text(&step.evidence)) @if !step.time.is_empty() { " · " (moment(&step.time)) } }
         }
         @if is_next { span.badge.todo { "Next" } }
-        @else if step.state == "declined" { span.badge { "Not needed" } }
-        @else if step.state == "open" && step.name == "directory" { span.badge { "Optional" } }
+        @else if step.state() == StepState::Declined { span.badge { "Not needed" } }
+        @else if step.state() == StepState::Open && step.name == "directory" { span.badge { "Optional" } }
         (icon("next"))
     } }
 }
@@ -172,16 +173,16 @@ fn to_review() -> Markup {
 }
 
 fn decline(step: &SetupStep) -> Markup {
-    let (verb, label) = match (step.state.as_str(), words(&step.name)[3]) {
-        ("declined", _) => ("resume", "We need this after all"),
-        ("done", _) | (_, "") => return Markup::default(),
+    let (verb, label) = match (step.state(), words(&step.name)[3]) {
+        (StepState::Declined, _) => ("resume", "We need this after all"),
+        (StepState::Done, _) | (_, "") => return Markup::default(),
         (_, label) => ("", label),
     };
     html! { p.small { a href=(url("/change/setup-step", &[("name", &step.name), ("verb", verb)])) { (label) } } }
 }
 
 fn next_hop(visit: &Visit, step: &SetupStep, route: Option<&v1::Route>) -> Markup {
-    let is_done = step.state == "done";
+    let is_done = step.state() == StepState::Done;
     html! {
         @if visit.may(Task::Administer) {
             div.options { @for [name, title, includes] in PROVIDERS {

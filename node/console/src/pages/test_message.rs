@@ -7,6 +7,7 @@ use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, TraceEvent, TracedMessage};
+use posthouse_proto::words::{MessageEvent, MessageStatus};
 
 use super::message::short_timeline;
 use crate::failure::Failure;
@@ -23,7 +24,8 @@ pub(super) async fn send(visit: &Visit) -> Result<(), Failure> {
     let id = visit.ask(rpc::SendTestMessage, &request).await?.id;
     let request =
         v1::MessageTraceRequest { letters: Some(v1::LetterFilter { id, ..Default::default() }), ..Default::default() };
-    let is_untried = |found: v1::MessageTraceReply| found.messages.iter().all(|message| message.status == "queued");
+    let is_untried =
+        |found: v1::MessageTraceReply| found.messages.iter().all(|message| message.status() == MessageStatus::Queued);
     let attempt = async {
         while visit.ask(rpc::MessageTrace, &request.clone()).await.is_ok_and(is_untried) {
             tokio::time::sleep(PAUSE).await;
@@ -34,7 +36,7 @@ pub(super) async fn send(visit: &Visit) -> Result<(), Failure> {
 }
 
 pub(super) fn waits(message: &TracedMessage) -> bool {
-    matches!(message.status.as_str(), "queued" | "deferred")
+    message.status().is_waiting()
 }
 
 /// `failure` says why a further message was not sent.
@@ -64,7 +66,7 @@ pub(super) fn card(visit: &Visit, last: Option<&TracedMessage>, failure: Option<
 }
 
 fn verdict(message: &TracedMessage) -> Markup {
-    match message.events.iter().find(|event| event.event == "delivered") {
+    match message.events.iter().find(|event| event.event() == MessageEvent::Delivered) {
         Some(TraceEvent { next_hop, time, .. }) => {
             let [from, to] =
                 [&message.received_at, time].map(|time| time.parse::<jiff::Timestamp>().unwrap_or_default());
@@ -74,7 +76,7 @@ fn verdict(message: &TracedMessage) -> Markup {
             answer(Tone::Good, &format!("{host} accepted it in {secs:.1} seconds."), &more)
         }
         None if waits(message) => answer(Tone::Warning, "It is not delivered yet.", "It waits in the queue."),
-        None if message.status == "unknown" => answer(Tone::Warning, "No record has its end.", ""),
+        None if message.status() == MessageStatus::Unknown => answer(Tone::Warning, "No record has its end.", ""),
         None => answer(Tone::Bad, "It was not delivered.", ""),
     }
 }

@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use posthouse_client::history::{guard_words, value};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1::{self, ObjectDiff};
+use posthouse_proto::words::ObjectChange;
 
 use super::text::{capital, count, sentence, text};
 use crate::failure::Failure;
@@ -263,8 +264,12 @@ pub(crate) fn differences(objects: &[ObjectDiff]) -> Markup {
                 @for object in objects {
                     li { (icon("swap")) span {
                         strong { (text(&name(&object.object))) } @if object.object == "settings" { " are " } @else { " is " }
-                        @match object.change.as_str() { "created" => "added", "deleted" => "removed", _ => "changed" }
-                        @for field in object.fields.iter().filter(|_| object.change == "changed") {
+                        @match object.change() {
+                    ObjectChange::Created => "added",
+                    ObjectChange::Deleted => "removed",
+                    _ => "changed",
+                }
+                        @for field in object.fields.iter().filter(|_| object.change() == ObjectChange::Changed) {
                             br;
                             (field.field.replace('_', " ")) ": " (text(&value(&object.object, &field.field, &field.before)))
                             " → " (text(&value(&object.object, &field.field, &field.after)))

@@ -7,6 +7,7 @@ use std::time::Duration;
 use posthouse_core::pki::Identity;
 use posthouse_core::raft::CloneProbe;
 use posthouse_core::tls::Dialer;
+use posthouse_proto::words::LocalState;
 
 use super::{Node, Refused};
 use crate::app::AppError;
@@ -40,7 +41,7 @@ impl Node {
             CloneProbe { dialer: &dialer, node_id, node_name: &node_name }.stand_aside(&address, &own_address).await;
         });
         self.facts.lock().unwrap_or_else(PoisonError::into_inner).refused = Some(reason.clone());
-        let _ = self.refused.set(Refused { identity, state: "clone", reason, next_step });
+        let _ = self.refused.set(Refused { identity, state: LocalState::Clone, reason, next_step });
         Ok(())
     }
 }

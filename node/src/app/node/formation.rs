@@ -17,6 +17,7 @@ use posthouse_policy::formation::{Answer, Asked, Membership, Own, Source, Standi
 use posthouse_policy::state::MachineKind;
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1::{self, formation_server::FormationServer};
+use posthouse_proto::words::LocalState;
 use posthouse_runtime::join_section::JoinSection;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_runtime::system::TcpListener;
@@ -43,7 +44,7 @@ impl Node {
     /// Runs as long as the node, because a member that is removed may be allowed again. Returns why the process must end.
     pub(super) async fn keep_joined(&self) -> AppError {
         // A clone is not the machine that the cluster means.
-        let is_clone = self.refused.get().is_some_and(|refused| refused.state == "clone");
+        let is_clone = self.refused.get().is_some_and(|refused| refused.state == LocalState::Clone);
         let Some(join) = self.config.join.as_ref().filter(|_| !is_clone) else { return std::future::pending().await };
         let mut log = WaitLog::default();
         loop {

@@ -29,6 +29,7 @@ use posthouse_core::rpc::{bind_local, serve_local};
 use posthouse_policy::advice::command;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, local_server::LocalServer};
+use posthouse_proto::words::LocalState;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::system::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -82,7 +83,7 @@ pub(super) struct Node {
 struct Refused {
     identity: Identity,
     /// The word in the local status.
-    state: &'static str,
+    state: LocalState,
     reason: String,
     next_step: String,
 }
@@ -362,7 +363,7 @@ impl Node {
                 self.facts.lock().unwrap_or_else(PoisonError::into_inner).refused =
                     Some(format!("this member has lost its votes and must join again: {reason}"));
                 let next_step = join_again(&identity.name);
-                let _ = self.refused.set(Refused { identity, state: "refused", reason, next_step });
+                let _ = self.refused.set(Refused { identity, state: LocalState::Refused, reason, next_step });
                 Ok(())
             }
             Err(AppError::Cloned { address }) => self.stand_aside(identity, address),
@@ -388,7 +389,7 @@ impl Lifecycle for Node {
         };
         let (state, next_step, reason) = match (running, refused) {
             (Some(_), _) if self.slot.get().is_some_and(|context| context.raft.is_replaced()) => (
-                "removed",
+                LocalState::Removed,
                 format!(
                     "to join with the queue of this disk, in place of the newer {name}, which must be stopped: {}",
                     join_again(&name)
@@ -396,19 +397,19 @@ impl Lifecycle for Node {
                 REPLACED,
             ),
             (Some(_), _) if is_removed => (
-                "removed",
+                LocalState::Removed,
                 "sudo posthousectl node leave, then sudo posthousectl node add --token TOKEN".to_owned(),
                 "the cluster has removed this node; it accepts and delivers nothing, and keeps its queue",
             ),
-            (Some(_), _) => ("member", "posthousectl cluster status".to_owned(), ""),
+            (Some(_), _) => (LocalState::Member, "posthousectl cluster status".to_owned(), ""),
             (None, Some(refused)) => (refused.state, refused.next_step.clone(), refused.reason.as_str()),
             (None, None) if self.lifecycle.try_lock().is_ok() && Identity::exists(&self.config.node.data_dir) => (
-                "uninitialised",
+                LocalState::Uninitialised,
                 "sudo systemctl restart posthouse-node".to_owned(),
                 "its data directory belongs to a cluster, and the member has not started",
             ),
             (None, None) => (
-                "uninitialised",
+                LocalState::Uninitialised,
                 "first node: posthousectl cluster init; any other: posthousectl node add --token TOKEN (a token comes from \
                  posthousectl cluster join-token create on a member)"
                     .to_owned(),
@@ -416,7 +417,7 @@ impl Lifecycle for Node {
             ),
         };
         let waits = self.facts.lock().unwrap_or_else(PoisonError::into_inner).waits_to_join.clone();
-        let next_step = match waits.filter(|_| state != "member") {
+        let next_step = match waits.filter(|_| state != LocalState::Member) {
             Some(reason) => format!("it joins by itself, and waits: {reason}"),
             None => next_step,
         };
@@ -424,7 +425,7 @@ impl Lifecycle for Node {
             running.map(|running| &running.cluster).or_else(|| refused.map(|refused| &refused.identity.cluster));
         v1::LocalStatusReply {
             name,
-            state: state.to_owned(),
+            state: state.into(),
             cluster: cluster.cloned().unwrap_or_default(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             next_step,

@@ -20,6 +20,8 @@ serves. The [role](console.md#roles) is the lowest that may make a call; `certif
 |---|---|---|---|---|
 ";
 
+const WORDS: &str = "x-extensible-enum";
+
 pub(super) fn description(cluster: &TestCluster) -> Value {
     let page = cluster.stranger(0).get("/api/v1/openapi.json");
     assert_eq!(page.status, 200, "{}", page.body);
@@ -46,6 +48,9 @@ pub(super) fn the_reference_is_that_of_the_description(cluster: &TestCluster) {
 /// Checks that `value` has the types and exactly the fields of `schema`.
 pub(super) fn assert_described(description: &Value, schema: &Value, value: &Value) {
     let check = |schema: &Value, value: &Value| assert_described(description, schema, value);
+    if let Some(words) = schema[WORDS].as_array() {
+        assert!(value == "" || words.contains(value), "{value} is not among {words:?}");
+    }
     if let Some(target) = schema["$ref"].as_str() {
         return check(description.pointer(&target[1..]).unwrap(), value);
     }
@@ -105,6 +110,10 @@ fn sorted(object: &Value) -> std::collections::BTreeMap<&String, &Value> {
 fn type_name(schema: &Value) -> String {
     if let Some((_, name)) = schema["$ref"].as_str().and_then(|target| target.rsplit_once('/')) {
         return format!("[{name}](#{})", name.to_lowercase());
+    }
+    if let Some(words) = schema[WORDS].as_array() {
+        let words: Vec<String> = words.iter().map(|word| format!("`{}`", word.as_str().unwrap())).collect();
+        return format!("string: {}", words.join(", "));
     }
     match schema["type"].as_str() {
         None => format!("{} or null", type_name(&schema["anyOf"][0])),

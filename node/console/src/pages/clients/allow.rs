@@ -7,6 +7,7 @@ use posthouse_client::words::{Tone, is_any};
 use posthouse_policy::state::Task;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Device, ExplainIpRequest};
+use posthouse_proto::words::{Decision, RelayScope};
 use posthouse_smtp::mail::is_internal;
 
 use crate::failure::Failure;
@@ -32,13 +33,13 @@ pub(crate) async fn connectors_for_devices(visit: &Visit) -> Result<Vec<v1::Conn
     all.retain(|connector| {
         let is_own = visit.may(Task::ChangeRanges) || visit.visitor.helpdesk_connectors.contains(&connector.name);
         let is_for_all = values(&connector.remote_ip_ranges).iter().any(|range| is_any(range));
-        is_own && !is_for_all && connector.enabled != Some(false) && connector.relay != "none"
+        is_own && !is_for_all && connector.enabled != Some(false) && connector.relay() != RelayScope::None
     });
     // Most devices belong where most others are.
     all.sort_by_key(|connector| {
         (
             !visit.visitor.helpdesk_connectors.contains(&connector.name),
-            connector.relay != "external",
+            connector.relay() != RelayScope::External,
             std::cmp::Reverse(connector.range_count),
         )
     });
@@ -89,10 +90,10 @@ pub(crate) async fn device_checks(
     let tried = visit.ask(rpc::ExplainIp, &request).await.ok().filter(|_| refusal.is_some());
     let connector = visit.connector(connector).await?;
     let domains = values(&connector.allowed_recipient_domains).join(", ");
-    let whom = match connector.relay.as_str() {
-        "external" if domains.is_empty() => "anyone",
-        "external" => &domains,
-        "internal" => "the accepted domains",
+    let whom = match connector.relay() {
+        RelayScope::External if domains.is_empty() => "anyone",
+        RelayScope::External => &domains,
+        RelayScope::Internal => "the accepted domains",
         _ => "",
     };
     // The service warns of a public address that was never seen.
@@ -100,7 +101,7 @@ pub(crate) async fn device_checks(
     Ok(html! {
         @if is_public { (check(Tone::Warning, "This is no address of a private network. Check that it belongs to your organization.")) }
         @match &tried {
-            Some(tried) if tried.verdict == "accept" => (check(Tone::Good, &format!("With connector {}, its last attempt would have been accepted.", connector.name))),
+            Some(tried) if tried.verdict() == Decision::Accept => (check(Tone::Good, &format!("With connector {}, its last attempt would have been accepted.", connector.name))),
             Some(tried) => (check(Tone::Bad, &format!("With connector {}, its last attempt would still be refused: {}", connector.name, sentence(&tried.why)))),
             None => {},
         }

@@ -5,6 +5,7 @@ use posthouse_client::connector::{auth_word, tls_word, values};
 use posthouse_client::words::{Tone, size};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Connector};
+use posthouse_proto::words::RelayScope;
 
 use super::server::{Server, console_host};
 use crate::failure::Failure;
@@ -87,7 +88,9 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
             let explained = visit
                 .ask(rpc::ExplainIp, &v1::ExplainIpRequest { ip: address.to_owned(), ..Default::default() })
                 .await?;
-            connectors.iter().find(|connector| connector.name == explained.connector && connector.relay != "none")
+            connectors
+                .iter()
+                .find(|connector| connector.name == explained.connector && connector.relay() != RelayScope::None)
         }
     };
     let no_connector = || {
@@ -139,7 +142,7 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
                         dt { "Login" } dd { strong { "None" } }
                     }
                     dt { "Sender address" } dd { (text(senders.as_deref().unwrap_or("Any"))) }
-                    @if login.is_none() { dt { "Recipients" } dd { @if connector.relay == "external" { "Any" } @else { "Only in the accepted domains" } } }
+                    @if login.is_none() { dt { "Recipients" } dd { @if connector.relay() == RelayScope::External { "Any" } @else { "Only in the accepted domains" } } }
                     dt { "Largest message" } dd { (size(connector.max_message_size.unwrap_or_default())) ", of which attachments can be about 70 %" }
                     @if encryption != "None" && let Some(certificate) = server.certificate {
                         dt { "Certificate" }

@@ -10,6 +10,7 @@ use posthouse_policy::connector::{SenderPattern, StepKind};
 use posthouse_policy::state::Task;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Device, ExplainIpReply, ExplainIpRequest, Refusal};
+use posthouse_proto::words::Decision;
 use posthouse_smtp::mail::reply;
 
 use super::allow::{allow_fields, connectors_for_devices, find, no_connector, preview};
@@ -48,7 +49,7 @@ pub(crate) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
             visit.ask(rpc::ExplainIp, &request.clone()).await?
         }
     };
-    let is_refused_now = explained.verdict != "accept";
+    let is_refused_now = explained.verdict() != Decision::Accept;
     let is_explained = refusal.as_ref().is_none_or(|refusal| {
         EXPLAINED.iter().any(|codes| refusal.reply.starts_with(codes))
             || has_reply(refusal, &reply::service_not_available())
@@ -137,7 +138,7 @@ pub(crate) async fn tested(visit: &Visit, request: ExplainIpRequest) -> Result<M
     let explained = visit.ask(rpc::ExplainIp, &request.clone()).await?;
     let (tone, first, more) = decision(&request, &explained);
     let refusal = Refusal { reply: explained.reply.clone(), user: request.user.clone(), ..Refusal::default() };
-    let may_help = explained.verdict != "accept" && is_about_address(&refusal);
+    let may_help = explained.verdict() != Decision::Accept && is_about_address(&refusal);
     let allow = if may_help {
         allow(visit, &request, find(visit, &request.ip).await?.0.as_ref()).await?
     } else {
@@ -190,7 +191,7 @@ async fn allowed_since(visit: &Visit, address: &str, explained: &ExplainIpReply)
 }
 
 fn decision(request: &ExplainIpRequest, explained: &ExplainIpReply) -> (Tone, String, String) {
-    if explained.verdict == "accept" {
+    if explained.verdict() == Decision::Accept {
         return (
             Tone::Good,
             "This message would be accepted.".to_owned(),
@@ -288,7 +289,7 @@ fn steps(request: &ExplainIpRequest, explained: &ExplainIpReply, failed_at: Opti
         Some(StepKind::Size | StepKind::NextHop) => 3,
         _ => 1,
     };
-    let refused = explained.steps.iter().find(|step| step.decision != "accept").map(|step| index(&step.step));
+    let refused = explained.steps.iter().find(|step| step.decision() != Decision::Accept).map(|step| index(&step.step));
     let recipient = request.recipients.first().map_or("", String::as_str);
     let why = match recipient.rsplit_once('@') {
         Some((_, domain)) if explained.reply.starts_with("550 5.7.54") => format!("{domain} is not an accepted domain"),
@@ -348,7 +349,11 @@ async fn allow(visit: &Visit, request: &ExplainIpRequest, device: Option<&Device
     }
     let tries = connectors_for_devices(visit).await?.into_iter().take(TRIED_MAX).map(|connector| async {
         let as_if = ExplainIpRequest { in_connector: connector.name.clone(), this_node_only: true, ..request.clone() };
-        visit.ask(rpc::ExplainIp, &as_if).await.is_ok_and(|tried| tried.verdict == "accept").then_some(connector)
+        visit
+            .ask(rpc::ExplainIp, &as_if)
+            .await
+            .is_ok_and(|tried| tried.verdict() == Decision::Accept)
+            .then_some(connector)
     });
     let connectors: Vec<v1::Connector> = join_all(tries.collect::<Vec<_>>()).await.into_iter().flatten().collect();
     let sender = if SenderPattern::is_one_address(&request.sender) { request.sender.as_str() } else { "" };

@@ -6,6 +6,7 @@ use posthouse_client::words::{Tone, is_any};
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, AllowlistEntry, Connector, LintFinding};
+use posthouse_proto::words::RelayScope;
 
 use crate::failure::Failure;
 use crate::params::url;
@@ -57,8 +58,11 @@ pub(crate) async fn list(visit: &Visit) -> Result<Answer, Failure> {
             Cell::badge(tone, state),
         ]
     };
-    let relaying =
-        reply.connectors.iter().filter(|connector| connector.relay == "external" && connector.enabled()).count() as u64;
+    let relaying = reply
+        .connectors
+        .iter()
+        .filter(|connector| connector.relay() == RelayScope::External && connector.enabled())
+        .count() as u64;
     let first = match relaying {
         0 => "No client may send to outside addresses without a login.".to_owned(),
         _ => format!("The clients of {} may send to outside addresses without a login.", count(relaying, "connector")),
