@@ -153,7 +153,8 @@ fn of_kind(kind: FieldKind) -> Value {
         FieldKind::String => json!({"type": "string"}),
         FieldKind::Bytes => json!({"type": "array", "items": of_kind(FieldKind::Integer(0, 255))}),
         FieldKind::Float => json!({"type": "number"}),
-        FieldKind::Integer(0, u64::MAX) => json!({"type": "integer", "format": "uint64", "minimum": 0}),
+        // Generators of Java clients take the format uint64 for 32 bits.
+        FieldKind::Integer(0, u64::MAX) => json!({"type": "integer", "format": "int64", "minimum": 0}),
         FieldKind::Integer(i64::MIN, _) => json!({"type": "integer", "format": "int64"}),
         FieldKind::Integer(min, max) => json!({"type": "integer", "format": "int64", "minimum": min, "maximum": max}),
         FieldKind::Message(message) if message.is_string_list() => {

@@ -98,6 +98,8 @@ fn assert_described(now: &Value, then: &Value, place: &str) {
                 assert_described(&now[index], then, &format!("{place}/{index}"));
             }
         }
+        // The released format was wrong: generated Java clients cut such numbers.
+        _ if then == "uint64" => assert_eq!(now, "int64", "{place}"),
         _ => assert_eq!(now, then, "{place}"),
     }
 }
