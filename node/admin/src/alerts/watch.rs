@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use metrics::{counter, describe_counter};
 use posthouse_policy::advice::Warning;
-use posthouse_policy::route::{Alert, AlertFormat};
+use posthouse_policy::route::{Alert, AlertFormat, HttpsUrl};
 use posthouse_policy::state::{Change, OpenWarnings};
 use posthouse_proto::v1;
 use tokio::sync::watch;
@@ -36,6 +36,19 @@ struct Receiver {
     /// What this node has told the receiver without a leader.
     own: OpenWarnings,
     repeated_at: Option<Instant>,
+    /// Where it was told.
+    url: Option<HttpsUrl>,
+}
+
+impl Receiver {
+    /// A new URL is told what is open.
+    fn note_url(&mut self, url: HttpsUrl, leads: bool) {
+        if self.url.as_ref().is_some_and(|before| *before != url) {
+            self.own.clear();
+            self.open = if leads { Some(OpenWarnings::default()) } else { None };
+        }
+        self.url = Some(url);
+    }
 }
 
 /// Runs until the node stops.
@@ -116,7 +129,10 @@ async fn serve(
 ) {
     let stored =
         context.view().state.open_warnings.get(&alert.name).map(|found| found.value.clone()).unwrap_or_default();
-    let Receiver { pace, open, own: told_alone, repeated_at } = receiver;
+    if let Ok(target) = super::target(context, alert) {
+        receiver.note_url(target.url, seen.is_some());
+    }
+    let Receiver { pace, open, own: told_alone, repeated_at, .. } = receiver;
     if repeated_at.is_none_or(|at| now - at >= REPEAT_INTERVAL) {
         *repeated_at = Some(now);
         let events: Vec<Event> =

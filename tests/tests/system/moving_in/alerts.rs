@@ -4,6 +4,7 @@ use std::path::Path;
 
 use posthouse_tests::cluster::START;
 use posthouse_tests::faults::netns::run;
+use posthouse_tests::servers::alert_receiver::AlertReceiver;
 use posthouse_tests::servers::http_proxy::HttpProxy;
 use posthouse_tests::servers::tls_server::TlsServer;
 use posthouse_tests::{Proc, TestCluster, free_port, needs, until};
@@ -71,4 +72,8 @@ fn alertmanager_is_told_and_a_failure_is_named() {
     let _second = start();
     until(2 * START, "the open alert is repeated", || shows(lasting).then_some(()));
     ctl.until_it_says("status", "alerts do not reach wrong");
+
+    let chat = AlertReceiver::start(&tls);
+    ctl.says(&format!("alert set ops --url-file {}", file(&cluster, "new", &chat.url())), 0, &[]);
+    until(START, "a new URL is told what is open", || chat.alerts(lasting, "began").pop());
 }
