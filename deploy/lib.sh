@@ -92,7 +92,7 @@ share_libraries() {
         return 0
     fi
     export CARGO_BUILD_BUILD_DIR=$shared
-    # The copy of tests/simulation/mistakes.py keeps its crates apart by itself.
+    # The copy of tests/mistakes/run.py keeps its crates apart by itself.
     [[ $clone != "$shared"/* ]] || return 0
     [ "$(cat "$last" 2>/dev/null)" != "$clone" ] || return 0
     # Cargo compares only the times of files, so it would use the crates of another clone that was built later.

@@ -112,7 +112,7 @@ def main() -> None:
     parser.add_argument("--no-stories", action="store_true", help="let all faults come by chance")
     parser.add_argument("--check", action="store_true", help="only check that the sources have the quoted text")
     arguments = parser.parse_args()
-    mistakes = tomllib.loads((ROOT / "tests/simulation/mistakes.toml").read_text())
+    mistakes = tomllib.loads((ROOT / "tests/mistakes/mistakes.toml").read_text())
     names, texts = arguments.names or list(mistakes), edited(mistakes)
     if unknown := [name for name in names if name not in mistakes]:
         parser.error(f"mistakes.toml has no mistake {unknown[0]}")
