@@ -85,8 +85,11 @@ jobs:
           name: manual
           path: target/manual
 
+  advisories:
+    uses: ./.github/workflows/advisories.yml
+
   publish:
-    needs: [build, manual]
+    needs: [build, manual, advisories]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     environment: release
