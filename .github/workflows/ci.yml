@@ -17,10 +17,13 @@ concurrency:
 
 jobs:
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        # One after the other, the two long sizes would take more than four hours.
+        size: ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '["extended", "full"]' || '["quick"]') }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
-    env:
-      EXTENDED: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
+    timeout-minutes: 300
     steps:
       - uses: actions/checkout@v4
         with:
@@ -41,19 +44,26 @@ jobs:
             ~/.cache/posthouse-*
             !~/.cache/posthouse-machine*
             ~/.cargo/registry
-          key: ${{ runner.os }}-${{ env.EXTENDED }}-${{ hashFiles('Cargo.lock', 'deploy/rocksdb.sh', 'tests/*.sh') }}
+          key: ${{ runner.os }}-${{ matrix.size }}-${{ hashFiles('Cargo.lock', 'deploy/rocksdb.sh', 'tests/*.sh') }}
           restore-keys: |
-            ${{ runner.os }}-${{ env.EXTENDED }}-
+            ${{ runner.os }}-${{ matrix.size }}-
             ${{ runner.os }}-
 
+      # Without it the long tests run one at a time, and a test that hangs is never stopped.
+      - name: Install nextest
+        run: |
+          cargo install --locked --debug --root ~/.cache/posthouse-nextest cargo-nextest@0.9.143
+          echo ~/.cache/posthouse-nextest/bin >>"$GITHUB_PATH"
+
       - name: Format, lints and tests
-        if: env.EXTENDED != 'true'
+        if: matrix.size == 'quick'
         run: tests/run.sh
 
-      - name: All sizes as root
-        if: env.EXTENDED == 'true'
+      - name: Long tests as root
+        if: matrix.size != 'quick'
+        env:
+          COMMAND: ${{ matrix.size == 'full' && 'tests/run.sh --full' || '.ci/run' }}
         run: |
           # The cache is saved without root.
           trap 'sudo chown -R "$USER" ~/.cache ~/.cargo' EXIT
-          sudo -E env "PATH=$PATH" "HOME=$HOME" .ci/run
-          sudo -E env "PATH=$PATH" "HOME=$HOME" tests/run.sh --full
+          sudo -E env "PATH=$PATH" "HOME=$HOME" bash -c "$COMMAND"
