@@ -55,6 +55,27 @@ jobs:
           cargo install --locked --debug --root ~/.cache/posthouse-nextest cargo-nextest@0.9.143
           echo ~/.cache/posthouse-nextest/bin >>"$GITHUB_PATH"
 
+      # The tests start both servers with files in temporary directories, which Ubuntu's profiles forbid.
+      - name: Turn off the AppArmor profiles of rsyslog and slapd
+        run: |
+          sudo mkdir -p /etc/apparmor.d/disable
+          sudo ln -sf /etc/apparmor.d/usr.sbin.{rsyslogd,slapd} /etc/apparmor.d/disable/
+          if sudo grep -qs rsyslogd /sys/kernel/security/apparmor/profiles; then
+            sudo apparmor_parser --remove /etc/apparmor.d/usr.sbin.rsyslogd
+          fi
+
+      - name: Prepare the runner for the long tests
+        if: matrix.size != 'quick'
+        run: |
+          # tests/machine.sh passes apt's mirror to mmdebstrap, which needs a URL.
+          sudo sed -i 's,mirror+file:/etc/apt/apt-mirrors.txt,http://azure.archive.ubuntu.com/ubuntu/,' \
+            /etc/apt/sources.list.d/ubuntu.sources
+          sudo apt-get update -qq
+          # Docker's containerd.io conflicts with the package runc.
+          if dpkg --status containerd.io >/dev/null 2>&1; then sudo apt-get remove -y -qq containerd.io; fi
+          # Room for the builds, the machines and the full disks.
+          sudo rm -rf /usr/local/lib/android /usr/local/.ghcup
+
       - name: Format, lints and tests
         if: matrix.size == 'quick'
         run: tests/run.sh
