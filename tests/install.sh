@@ -43,7 +43,13 @@ command -v npm >/dev/null || install_packages nodejs npm
 # These versions run on the Node of every supported Debian and Ubuntu; later ones ask for more.
 modules=(nodemailer@7 eslint@9 @eslint/js@9 globals@16 typescript@5)
 if [ "${2:-}" = --extended ]; then
-    install_packages chromium fonts-inter faketime slapd \
+    # The tests require `chromium`, and prefer its headless shell, which Ubuntu does not offer.
+    if ! chromium --version >/dev/null 2>&1; then
+        install_packages chromium
+        ! apt-cache show chromium-headless-shell 2>/dev/null | grep '^Package:' >/dev/null ||
+            install_packages chromium-headless-shell
+    fi
+    install_packages fonts-inter faketime slapd \
         samba samba-ad-dc samba-ad-provision samba-dsdb-modules samba-vfs-modules winbind ldb-tools \
         ansible-core openssh-client lego pebble libmail-java libactivation-java prometheus-alertmanager \
         apt-utils gpg gpg-agent vde-switch vde-wirefilter

@@ -211,7 +211,7 @@ prepare_as_root() {
     [ "$(id -u)" = 0 ] || { echo 'error  these tests need root: sudo -E env "PATH=$PATH" tests/run.sh' "$1" >&2; exit 2; }
     prepare --extended
     install_packages debhelper lintian mmdebstrap podman rpm runc systemd-container \
-        podman-compose netavark aardvark-dns iptables chromium-headless-shell
+        podman-compose netavark aardvark-dns iptables
 
     if [ -x "$tools/actionlint/bin/actionlint" ]; then
         "$tools/actionlint/bin/actionlint"
