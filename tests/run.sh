@@ -13,8 +13,8 @@ skipped. It ends with the minutes of each step, and the tests that took the most
 
   --extended   run the rest of CI instead, as root: the other system tests, the simulation, booted machines, older
                releases, large servers, a browser, measured times, runs under load, licences and the quickstart
-  --full       run what CI leaves out instead, as root: the documentation of the code, the long tests that
-               docs/internals/testing.md lists, and the durability tests at their full size
+  --full       run what CI leaves out instead, as root: the documentation of the code, the tests of the size `full`,
+               and those that are larger with POSTHOUSE_TEST_FULL=1. tests/src/sizes.sh lists them
   -h, --help   print this help
 END
 }
@@ -74,29 +74,13 @@ cache=${XDG_CACHE_HOME:-$HOME/.cache}
 tools=$cache/posthouse-test-tools
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$cache/posthouse-target}"
 
-# Ignored tests that no size runs; docs/internals/testing.md has their commands.
-by_hand=(a_month_of_mail with_a_long_queue for_five_minutes for_ten_minutes of_six_thousand a_million_entries every_mistake
-    no_longer_history broken_late)
-
-# Tests that --full runs with POSTHOUSE_TEST_FULL=1.
-larger=(kill_ledger:: power_cut:: durable_order:: disk_errors:: fail_points:: crash_points:: a_damaged_spool sick_starts::
-    a_destroyed_node thousands_of_aliases thousands_of_entries large_messages_do_not by_an_unreliable_next_hop
-    take_the_same_time slow_links:: disks_fill_and_empty upgrade_from_0_4_0 from_packages_to_a_printer a_large_mailing)
-
-# The tests that only --full runs are the first column of a table in the manual.
-read_full_only() {
-    local name
-    mapfile -t full_only < <(sed -n '/^## What CI leaves out/,/^## /s/^| `\([a-z0-9_]*\)` |.*/\1/p' docs/internals/testing.md)
-    # Without the table, the empty name fails.
-    for name in "${full_only[@]:-}"; do
-        grep -rqF --include='*.rs' "fn $name()" tests/tests ctl node ||
-            { echo "error  docs/internals/testing.md, What CI leaves out: no test is named '$name'" >&2; exit 2; }
-    done
+# named SIZES: the names of the tests whose size matches this regular expression. Each test states its own size.
+named() {
+    tests/src/sizes.sh | awk -F '\t' -v sizes="^($1)$" '$1 ~ sizes { sub(/.*::/, "", $2); print $2 }'
 }
 
 # prepare [--extended]
 prepare() {
-    read_full_only
     work=$(mktemp -d)
     # tests/src/needs.rs lists skipped tests here, and fails a test whose program is missing.
     export POSTHOUSE_GATE=$work/skipped
@@ -157,16 +141,25 @@ run_tests() {
             --config-file "$work/nextest.toml" --test-threads "$threads" -- "$@"
     else
         # Only nextest can run some tests alone and others side by side.
-        [[ $1 != *ignored ]] || threads=1
+        [[ ${1:-} != *ignored ]] || threads=1
         with_lints cargo test --locked --workspace --profile first-look --no-fail-fast -- --test-threads "$threads" "$@"
     fi
 }
 
-# run_tests_without 'NAMES' THREADS [ARGUMENTS]
+# run_tests_without SIZES THREADS [ARGUMENTS]
 run_tests_without() {
-    local name skipped=()
-    for name in $1; do skipped+=(--skip "$name"); done
+    local name names skipped=()
+    names=$(named "$1")
+    for name in $names; do skipped+=(--skip "$name"); done
     run_tests "${@:2}" "${skipped[@]}"
+}
+
+# run_size SIZE THREADS
+run_size() {
+    local names
+    names=$(named "$1")
+    # shellcheck disable=SC2086 # An argument for each name.
+    run_tests_without 'by hand' "$2" --include-ignored ${names:?}
 }
 
 quick() {
@@ -183,7 +176,7 @@ quick() {
         node/console/assets/console.js
     build
     # These tests wait for more than half of their time.
-    run_tests_without "${full_only[*]}" "$(at_most 6 $(($(nproc) * 3)))"
+    run_tests "$(at_most 6 $(($(nproc) * 3)))"
 }
 
 check_licences() {
@@ -238,7 +231,7 @@ extended() {
     prepare_as_root --extended
     # Many tests wait, or run alone.
     in_background check_the_rest >"$work/rest.log" 2>&1
-    run_tests_without "${by_hand[*]} ${full_only[*]}" "$long_tests_at_once" --ignored
+    run_tests_without 'full|by hand|unknown' "$long_tests_at_once" --ignored
 
     step "the README's first command"
     # With the compiler of the tests it finds everything built.
@@ -253,11 +246,11 @@ extended() {
 full() {
     prepare_as_root --full
     RUSTDOCFLAGS="-D warnings" in_background cargo doc --locked --workspace --no-deps --quiet --profile first-look
-    run_tests_without "${by_hand[*]}" "$long_tests_at_once" --include-ignored "${full_only[@]}"
+    run_size full "$long_tests_at_once"
     step "the rest of the code's documentation"
     wait_for_background
     # These demand a rate of messages, so nothing runs beside them.
-    POSTHOUSE_TEST_FULL=1 run_tests 1 --include-ignored "${larger[@]}"
+    POSTHOUSE_TEST_FULL=1 run_size larger 1
 }
 
 case "$*" in

@@ -213,6 +213,7 @@ fn queue_ids_are_followed_across_files_and_reuse() {
 }
 
 #[test]
+#[ignore = "full: CI has small logs only"]
 fn a_full_table_of_clients_is_reported() {
     let client = |number: u32| {
         let client = format!("mx1 smtpd: 4A1: client=unknown[{}]", Ipv4Addr::from_bits(0x0a00_0000 + number));

@@ -706,7 +706,7 @@ fn a_former_shadow_repeats_what_only_the_shadow_knew() {
 }
 
 #[test]
-#[ignore = "takes minutes; run it after each change of these rules"]
+#[ignore = "by hand: takes minutes; run it after each change of these rules"]
 fn no_longer_history_loses_or_doubles_a_message() {
     // With one failure more, the situations do not fit into memory.
     let situations = search(2, 1, None).unwrap_or_else(|finding| panic!("{finding:#?}"));
@@ -714,7 +714,7 @@ fn no_longer_history_loses_or_doubles_a_message() {
 }
 
 #[test]
-#[ignore = "takes minutes; run it after each change of these rules"]
+#[ignore = "by hand: takes minutes; run it after each change of these rules"]
 fn rules_that_are_broken_late_are_found() {
     find(Flaw::ForgetsDone, "delivered twice", (2, 0));
     find(Flaw::CompletesWithoutDone, "delivered twice", (2, 0));

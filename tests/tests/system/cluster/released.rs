@@ -26,7 +26,7 @@ fn data_of_0_1_0_opens_whole() {
 }
 
 #[test]
-#[ignore = "extended: a quick test covers its subject"]
+#[ignore = "full: CI has copies_of_0_2_0_are_taken_over, and the data of the other releases"]
 fn data_of_0_2_0_opens_whole() {
     needs!("zstd");
     let mut cluster = Released::unpack("0.2.0");
@@ -56,7 +56,7 @@ fn data_of_0_3_0_opens_whole() {
 }
 
 #[test]
-#[ignore = "extended: a quick test covers its subject"]
+#[ignore = "full: CI has the calls and addresses of 0.4.0"]
 fn calls_and_addresses_of_0_3_0_answer() {
     needs!("zstd", "curl");
     let mut cluster = Released::unpack("0.3.0");

@@ -31,7 +31,7 @@ const BACK: &str = "back.example";
 const SCANNER: &str = "127.0.31.254";
 
 #[test]
-#[ignore = "extended: needs an older release"]
+#[ignore = "full: CI has the data of 0.1.0; the upgrade from 0.4.0"]
 fn upgrade_from_0_1_0_fails_no_device() {
     let old = released_program("0.1.0");
     needs!(old);
@@ -39,7 +39,7 @@ fn upgrade_from_0_1_0_fails_no_device() {
 }
 
 #[test]
-#[ignore = "extended: needs an older release"]
+#[ignore = "full: CI has copies_of_0_2_0_are_taken_over; the upgrade from 0.4.0"]
 fn upgrade_from_0_2_0_fails_no_device() {
     let old = released_program("0.2.0");
     needs!(old);
@@ -47,13 +47,14 @@ fn upgrade_from_0_2_0_fails_no_device() {
 }
 
 #[test]
-#[ignore = "extended: needs an older release"]
+#[ignore = "full: CI has the data of 0.3.0; the upgrade from 0.4.0"]
 fn upgrade_from_0_3_0_fails_no_device() {
     let old = released_program("0.3.0");
     needs!(old);
     upgrade_under_load(&old, 3);
 }
 
+/// With `POSTHOUSE_TEST_FULL=1`: 30 devices instead of 10, and no refusal instead of up to 2 %.
 #[test]
 #[ignore = "extended: needs an older release"]
 fn upgrade_from_0_4_0_fails_no_device() {
@@ -100,7 +101,7 @@ fn the_heartbeat_suits_members_with_short_times() {
 
 /// Until `cluster upgrade finish`, the guarantees of 0.2.0 hold.
 #[test]
-#[ignore = "extended: needs an older release"]
+#[ignore = "full: CI has copies_of_0_2_0_are_taken_over"]
 fn nodes_of_0_2_0_and_of_this_version_take_each_other_over() {
     let (old, new) = (released_program("0.2.0"), binary("posthouse"));
     needs!(old);

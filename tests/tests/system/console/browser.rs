@@ -70,7 +70,7 @@ fn busy_site() -> TestCluster {
 }
 
 #[test]
-#[ignore = "extended: needs a browser"]
+#[ignore = "full: CI has the tasks of the first month in Chromium, and the daily pages without a browser"]
 fn the_daily_tasks_are_within_their_clicks() {
     needs!("chromium", "node", "curl", tools().join("node_modules/playwright-core"));
     run(&busy_site(), "tasks.cjs", &ways("keyboard").split(' ').collect::<Vec<_>>());
@@ -152,7 +152,7 @@ fn first_month(controller: &Dc, way: &str) {
 
 /// With `POSTHOUSE_SCREENSHOTS=DIR` it saves a picture of each page.
 #[test]
-#[ignore = "extended: needs a browser"]
+#[ignore = "full: CI has the same checks on nine pages; the console's tasks"]
 fn every_page_is_for_everyone() {
     needs!("chromium", "node", tools().join("node_modules/playwright-core"), tools().join("node_modules/axe-core"));
     run(&TestCluster::start_with(CONSOLE), "pages.cjs", &["empty"]);

@@ -16,7 +16,7 @@ fn each_part_arrives_as_it_was_sent() {
 }
 
 #[test]
-#[ignore = "extended: more seeds, and the clients of other languages"]
+#[ignore = "full: CI has each_part_arrives_as_it_was_sent"]
 fn messages_of_real_clients_arrive_as_sent() {
     needs!("node", "java", JAVA_MAIL[0], JAVA_MAIL[1]);
     let mut writers = vec!["node write.cjs".to_owned(), format!("java -cp {} Write.java", JAVA_MAIL.join(":"))];

@@ -103,7 +103,7 @@ fn failed_messages_are_kept() {
 }
 
 #[test]
-#[ignore = "extended: waits for three takeovers"]
+#[ignore = "full: CI has a story of the simulation"]
 fn planned_work_deletes_no_kept_message() {
     let (mut site, book) = (Site::start(), Book::default());
     let fail = |site: &Site, node: usize, messages| {

@@ -22,6 +22,7 @@ const PRINTER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// For 200 connections and the spool's buffers, whatever the size of the message.
 const RISE_MIB_MAX: u64 = 300;
 
+/// With `POSTHOUSE_TEST_FULL=1`: 36 MiB for 200 domains instead of 1 MiB for 100.
 #[test]
 #[ignore = "extended: measures times, so it runs alone"]
 fn a_large_mailing_stalls_nothing() {
@@ -32,7 +33,7 @@ fn a_large_mailing_stalls_nothing() {
 }
 
 #[test]
-#[ignore = "extended: measures times, so it runs alone"]
+#[ignore = "full: CI has a mailing for 100 domains"]
 fn the_longest_alias_stalls_nothing() {
     check_mailing(1000, 8 * KIB, true);
 }

@@ -73,7 +73,7 @@ fn send_500(cluster: &TestCluster, domain: &str, flags: &[&str]) -> Duration {
 }
 
 #[test]
-#[ignore = "extended: a long run under load"]
+#[ignore = "full: CI has connection_limit_of_a_next_hop_defers_nothing"]
 fn connections_adapt_to_what_a_provider_takes() {
     let cluster = TestCluster::start();
     cluster.make_no_copies();

@@ -52,6 +52,7 @@ fn at_the_end(plan: &Plan, id: &str, promise: &mut dyn FnMut()) {
     kill_process(pid, Signal::KILL).unwrap();
 }
 
+/// With `POSTHOUSE_TEST_FULL=1`: 102 deaths instead of 9.
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn a_death_after_250_sends_at_most_twice() {

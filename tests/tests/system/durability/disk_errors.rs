@@ -418,6 +418,7 @@ fn next_snapshots(dir: &Path, pid: u32) -> Vec<PathBuf> {
     (0..NEXT_FILES).map(|number| dir.join(format!("{pid}-{number}.tmp"))).collect()
 }
 
+/// With `POSTHOUSE_TEST_FULL=1`: 56 faults instead of 14.
 #[test]
 #[ignore = "extended: a long run under load"]
 fn messages_on_a_failing_disk_get_no_250() {

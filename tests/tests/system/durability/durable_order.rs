@@ -182,6 +182,7 @@ fn trace(cluster: &TestCluster, messages: usize) -> Shown {
     shown
 }
 
+/// With `POSTHOUSE_TEST_FULL=1`: 500 messages instead of 120.
 #[test]
 fn no_250_is_sent_before_its_sync() {
     needs!(Ability::Tracing, "eatmydata");

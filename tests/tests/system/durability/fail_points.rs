@@ -65,6 +65,7 @@ fn path(data: &Path, at: At) -> PathBuf {
     path.canonicalize().unwrap_or(path)
 }
 
+/// With `POSTHOUSE_TEST_FULL=1`: 120 deaths instead of 12.
 #[test]
 #[ignore = "extended: a long run under load"]
 fn a_death_at_any_system_call_loses_nothing() {

@@ -120,7 +120,7 @@ fn a_disk_that_fails_under_load_loses_no_message() {
 }
 
 #[test]
-#[ignore = "extended: a long run under load"]
+#[ignore = "full: CI has copies_leave_a_failed_disk"]
 fn copies_leave_a_disk_that_fills_under_load() {
     needs!(Ability::Disks);
     let OnDisk { mut cluster, hop, disk } = OnDisk::start(512, "");

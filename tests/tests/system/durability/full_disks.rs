@@ -108,6 +108,8 @@ fn fill_and_empty(mib: u32, others_mib: u32, bytes: Option<usize>) {
 
 /// The second value is what other programs take. With much of it, the share at which the node leaves the rotation must
 /// not count it.
+///
+/// With `POSTHOUSE_TEST_FULL=1`: five more disks, of up to 8 GiB.
 #[test]
 #[ignore = "extended: a long run under load"]
 fn disks_fill_and_empty() {
@@ -175,7 +177,7 @@ fn a_disk_that_others_fill_completely_recovers() {
 
 /// One device without a quota sends to a next hop that is down.
 #[test]
-#[ignore = "extended: a long run under load"]
+#[ignore = "full: CI has a story of the simulation"]
 fn a_flood_is_deferred_before_copies_and_other_devices() {
     needs!(Ability::Disks);
     let disks = [300; 3].map(Disk::new);

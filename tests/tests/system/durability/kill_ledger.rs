@@ -190,6 +190,7 @@ fn print_story(cluster: &TestCluster, id: &str) {
     }
 }
 
+/// With `POSTHOUSE_TEST_FULL=1`: 200 kills instead of 14.
 #[test]
 #[ignore = "extended: a long run under load"]
 fn acknowledged_messages_survive_sigkill() {

@@ -114,6 +114,7 @@ impl Scene {
     }
 }
 
+/// With `POSTHOUSE_TEST_FULL=1`: 50 cuts instead of 3.
 #[test]
 #[ignore = "extended: a long run under load"]
 fn acknowledged_messages_survive_power_cuts() {

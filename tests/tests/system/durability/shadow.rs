@@ -76,6 +76,7 @@ pub(crate) fn load<'a>(cluster: &TestCluster, index: usize, book: &'a Book, pref
     Load { target: cluster.nodes[index].smtp, book, prefix, pace: PACE, bytes: None, seed: 7 }
 }
 
+/// With `POSTHOUSE_TEST_FULL=1`: ten nodes instead of one.
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn a_destroyed_node_loses_no_message() {
@@ -130,7 +131,7 @@ fn a_destroyed_node_loses_no_message() {
 }
 
 #[test]
-#[ignore = "extended: waits for four takeovers"]
+#[ignore = "full: CI has a story of the simulation; storm"]
 fn killed_and_paused_nodes_are_taken_over() {
     for (way, took) in times_to_first_delivery(5) {
         let time_max = Duration::from_secs(if way.ends_with("leader") { 9 } else { 6 });
@@ -367,7 +368,7 @@ fn a_drained_node_moves_its_queue_and_can_be_switched_off() {
 }
 
 #[test]
-#[ignore = "extended: a quick test covers its subject"]
+#[ignore = "full: CI has a story of the simulation"]
 fn a_silent_next_hop_does_not_hold_up_a_drain() {
     let mut cluster = TestCluster::start_on(&stage());
     cluster.sink.kill();

@@ -51,8 +51,9 @@ fn move_behind_link(cluster: &mut TestCluster, index: usize) -> SlowLink {
     link
 }
 
+/// With `POSTHOUSE_TEST_FULL=1`: also upper bounds on the time of the copies.
 #[test]
-#[ignore = "extended: a long run under load"]
+#[ignore = "full: CI has copies over a fast link only"]
 fn copies_are_made_as_fast_as_the_link_allows() {
     let lines = "[queue]\nglitch_retry_interval = \"1s\"\n";
     let mut cluster = TestCluster::start_on(&Stage { node_lines: lines, ..Stage::loopback() });

@@ -145,7 +145,7 @@ fn a_storm_of_faults_fails_no_device() {
 }
 
 #[test]
-#[ignore = "five minutes; docs/internals/testing.md has the command"]
+#[ignore = "by hand: five minutes"]
 fn a_storm_fails_no_device_for_five_minutes() {
     needs!(Ability::Networks);
     storm(Duration::from_secs(300));

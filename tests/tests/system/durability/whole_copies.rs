@@ -83,7 +83,7 @@ fn allow_takeovers(cluster: &TestCluster) {
 }
 
 #[test]
-#[ignore = "extended: a quick test covers its subject"]
+#[ignore = "full: CI has a story of the simulation"]
 fn a_former_shadow_keeps_the_only_whole_copy() {
     let (mut cluster, hop, book) = with_held_messages();
     let (shadow, third) = shadow_and_third(&cluster);
@@ -100,7 +100,7 @@ fn a_former_shadow_keeps_the_only_whole_copy() {
 }
 
 #[test]
-#[ignore = "extended: a quick test covers its subject"]
+#[ignore = "full: CI has a story of the simulation"]
 fn a_damaged_copy_is_mended_before_it_is_the_last() {
     let (mut cluster, hop, book) = with_held_messages();
     let (shadow, third) = shadow_and_third(&cluster);
@@ -122,7 +122,7 @@ fn a_damaged_copy_is_mended_before_it_is_the_last() {
 }
 
 #[test]
-#[ignore = "extended: a quick test covers its subject"]
+#[ignore = "full: CI has a story of the simulation"]
 fn a_message_beyond_repair_is_named_and_returned() {
     let (mut cluster, hop, book) = with_held_messages();
     let (shadow, third) = shadow_and_third(&cluster);

@@ -228,13 +228,13 @@ fn flood(size: Flood) {
 }
 
 #[test]
-#[ignore = "extended: measures times, so it runs alone"]
+#[ignore = "full: CI has silent_connections_delay_no_other_client"]
 fn a_flood_hardly_delays_mail() {
     flood(Flood { idle: 800, idle_tls: 200, slow: 200, churn: 50, lasts: Duration::from_secs(5) });
 }
 
 #[test]
-#[ignore = "two minutes and 12,000 open files; docs/internals/testing.md has the command"]
+#[ignore = "by hand: two minutes and 12,000 open files"]
 fn a_flood_of_six_thousand_hardly_delays_mail() {
     flood(Flood { idle: 4_000, idle_tls: 1_000, slow: 1_000, churn: 200, lasts: Duration::from_secs(60) });
 }

@@ -678,14 +678,14 @@ fn kill_fronts(count: usize, between: Duration) {
 }
 
 #[test]
-#[ignore = "extended: measures times, so it runs alone"]
+#[ignore = "full: CI has the_shared_address_moves_after_every_fault"]
 fn front_kills_show_only_gaps() {
     needs!(Ability::Networks, "curl", "/usr/sbin/keepalived", "sysctl");
     kill_fronts(3, Duration::ZERO);
 }
 
 #[test]
-#[ignore = "five minutes; docs/internals/testing.md has the command"]
+#[ignore = "by hand: five minutes"]
 fn front_kills_show_only_gaps_for_five_minutes() {
     needs!(Ability::Networks, "curl", "/usr/sbin/keepalived", "sysctl");
     kill_fronts(15, Duration::from_secs(20));

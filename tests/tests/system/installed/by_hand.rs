@@ -6,7 +6,7 @@ use posthouse_tests::site::{Page, Site, join_line};
 use super::setup::{INSTALL, refuses};
 
 #[test]
-#[ignore = "extended: boots machines"]
+#[ignore = "full: CI has the installation with posthouse setup"]
 fn a_cluster_made_by_hand_relays() {
     let Some(mut site) = Site::start() else { return };
     site.add_three_machines();

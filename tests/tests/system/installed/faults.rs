@@ -40,35 +40,35 @@ fn the_last_keepalived_keeps_its_machine_on(site: &Site) {
 }
 
 #[test]
-#[ignore = "extended: boots machines"]
+#[ignore = "full: CI has four cells of the table of faults in a_few_faults_are_told"]
 fn faults_of_processes_are_told() {
     let Some(observer) = Observer::start() else { return };
     are_told(&observer, &table(&[Part::Node, Part::Front, Part::Keepalived]));
 }
 
 #[test]
-#[ignore = "extended: boots machines"]
+#[ignore = "full: CI has four cells of the table of faults in a_few_faults_are_told"]
 fn faults_on_the_way_in_are_told() {
     let Some(observer) = Observer::start() else { return };
     are_told(&observer, &table(&[Part::FrontToNode, Part::OwnCertificate, Part::Directory]));
 }
 
 #[test]
-#[ignore = "extended: boots machines"]
+#[ignore = "full: CI has four cells of the table of faults in a_few_faults_are_told"]
 fn faults_between_nodes_are_told() {
     let Some(observer) = Observer::start() else { return };
     are_told(&observer, &table(&[Part::NodeToNode]));
 }
 
 #[test]
-#[ignore = "extended: boots machines"]
+#[ignore = "full: CI has four cells of the table of faults in a_few_faults_are_told"]
 fn faults_of_disks_and_name_servers_are_told() {
     let Some(observer) = Observer::start_with_disks() else { return };
     are_told(&observer, &table(&[Part::Disk, Part::NameServer]));
 }
 
 #[test]
-#[ignore = "extended: boots machines"]
+#[ignore = "full: CI has four cells of the table of faults in a_few_faults_are_told"]
 fn faults_of_routes_are_told() {
     let Some(observer) = Observer::start() else { return };
     let parts = [Part::SmartHost, Part::Mx, Part::TokenEndpoint, Part::HttpProxy, Part::Password, Part::OauthSecret];

@@ -12,7 +12,7 @@ const LISTS: &str = "sudo cat /etc/keepalived/posthouse-peers.conf /etc/posthous
 const HANDOVER_MAX: Duration = Duration::from_millis(200);
 
 #[test]
-#[ignore = "extended: boots machines"]
+#[ignore = "full: CI has three machines that join without load, and none that setup replaces"]
 fn machines_join_and_are_replaced_under_load() {
     let Some(mut site) = Site::start() else { return };
     let printed = site.add_machine("n1", "10.20.0.11").run(&format!("{INSTALL}; {FIRST}"));
@@ -164,7 +164,7 @@ fn the_lists_stay_without_a_quorum(site: &mut Site) {
 
 /// The other way to start, and the other IP version.
 #[test]
-#[ignore = "extended: boots machines"]
+#[ignore = "full: CI has setup over IPv4 only"]
 fn a_virtual_ip_is_added_later_over_ipv6() {
     let Some(mut site) = Site::start() else { return };
     for (name, last) in [("n1", 11), ("n2", 12)] {

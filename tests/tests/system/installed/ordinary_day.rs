@@ -15,7 +15,7 @@ const BULK_MESSAGES: usize = 100;
 
 /// `POSTHOUSE_MINUTES` repeats the round for so long.
 #[test]
-#[ignore = "extended: boots machines"]
+#[ignore = "full: CI has unit tests of the verdict, and the simulation; no reboot with a pager"]
 fn an_ordinary_day_rings_no_pager() {
     let Some(mut observer) = Observer::start() else { return };
     let minutes = std::env::var("POSTHOUSE_MINUTES").map_or(0, |minutes| minutes.parse().unwrap());

@@ -45,7 +45,7 @@ pub(super) fn configure(machine: &Machine) {
 }
 
 #[test]
-#[ignore = "extended: boots machines"]
+#[ignore = "full: CI has setup on empty machines and after a purge, not its refusals"]
 fn each_slip_gets_its_cause_and_its_fix() {
     let Some(mut site) = Site::start() else { return };
     site.add_machine("n1", "10.20.0.11").run(INSTALL);
@@ -201,7 +201,7 @@ sys.exit("it never ends")
 }
 
 #[test]
-#[ignore = "extended: boots machines"]
+#[ignore = "full: CI has setup without an interruption"]
 fn a_killed_setup_goes_on() {
     let Some(mut site) = Site::start() else { return };
     site.add_machine("n1", "10.20.0.11").run(INSTALL);

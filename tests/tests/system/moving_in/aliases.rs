@@ -178,6 +178,7 @@ fn files_and_history_have_them(cluster: &TestCluster) {
     cluster.invited("anna", "viewer").get("/connector?name=staging").has(200, &["qa@corp.example"]);
 }
 
+/// With `POSTHOUSE_TEST_FULL=1`: 100,000 aliases instead of 5,000.
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn thousands_of_aliases_are_added() {

@@ -32,7 +32,7 @@ impl Site {
 }
 
 #[test]
-#[ignore = "extended: starts a domain controller"]
+#[ignore = "full: CI has logins with Samba and slapd"]
 fn our_tries_lock_no_account() {
     needs!(Ability::Networks, "/usr/sbin/samba", "ldbmodify", "faketime", "nft");
     let mut lab = Lab::new();

@@ -73,7 +73,7 @@ fn narrowing_keeps_who_sent_and_can_be_undone() {
 }
 
 #[test]
-#[ignore = "extended: a quick test covers its subject"]
+#[ignore = "full: CI has narrowing with complete records only"]
 fn narrowing_refuses_incomplete_records() {
     let (mut cluster, narrow) = with_wide_range();
     let narrow = format!("{narrow} --yes");

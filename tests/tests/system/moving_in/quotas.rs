@@ -32,7 +32,7 @@ fn held(cluster: &TestCluster, source: &str) -> usize {
 }
 
 #[test]
-#[ignore = "extended: a thousand messages, and the end of an alert"]
+#[ignore = "full: CI has a story of the simulation"]
 fn a_flood_is_held_although_a_node_is_killed() {
     let mut cluster = TestCluster::start();
     let (chat, address) = (chat(&cluster), SocketAddr::from(([127, 0, 0, 1], free_port())));
@@ -197,7 +197,7 @@ fn without_a_quorum_a_node_holds(cluster: &mut TestCluster) {
 }
 
 #[test]
-#[ignore = "extended: a warning must last for a minute"]
+#[ignore = "full: CI has other alerts, and unit tests of their timing"]
 fn a_stuck_queue_and_a_lost_quorum_are_told() {
     const WAIT: Duration = Duration::from_secs(200);
     let mut cluster = TestCluster::start();

@@ -20,6 +20,7 @@ use super::release::{NEWER, Releases, VERSION, assert_installed};
 #[allow(dead_code)]
 mod commit;
 
+/// With `POSTHOUSE_TEST_FULL=1`: also the container image, the Compose file, and lintian on all manual pages.
 #[test]
 #[ignore = "extended: boots machines"]
 fn the_manual_leads_from_packages_to_a_printer_that_relays() {

@@ -41,7 +41,7 @@ fn send_to_two_domains(cluster: &TestCluster) {
 }
 
 #[test]
-#[ignore = "extended: a quick test covers its subject"]
+#[ignore = "full: CI has four cells of the table of faults, and the nights of mail_risks"]
 fn status_names_what_stops_mail() {
     let mut cluster = TestCluster::start();
     cluster.wait_healthy();

@@ -120,6 +120,7 @@ fn many(count: u32) {
     matches_exactly(count, cluster.nodes[2].smtp);
 }
 
+/// With `POSTHOUSE_TEST_FULL=1`: 50,000 entries instead of 12,000.
 #[test]
 #[ignore = "extended: a long run under load"]
 fn thousands_of_entries_load_replicate_and_match() {
@@ -127,7 +128,7 @@ fn thousands_of_entries_load_replicate_and_match() {
 }
 
 #[test]
-#[ignore = "minutes; the head of this file has the command"]
+#[ignore = "by hand: minutes; the head of this file has the command"]
 fn a_million_entries_load_replicate_and_match() {
     many(1_000_000);
 }

@@ -103,6 +103,7 @@ fn rise_during_message(cluster: &TestCluster, by: By) -> [u64; 3] {
     })
 }
 
+/// With `POSTHOUSE_TEST_FULL=1`: four messages instead of two.
 #[test]
 #[ignore = "extended: a long run under load"]
 fn large_messages_do_not_raise_memory() {

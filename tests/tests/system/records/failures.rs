@@ -66,7 +66,7 @@ fn answers_survive_a_lost_disk() {
 }
 
 #[test]
-#[ignore = "extended: 5,000 messages, and replaces all disks"]
+#[ignore = "full: CI has answers_survive_a_lost_disk"]
 fn a_ledger_holds_through_every_stop_and_new_disk() {
     let mut cluster = TestCluster::start();
     let mut ledger = Ledger::new(&cluster);
@@ -121,7 +121,7 @@ fn lost_messages_and_silent_nodes_are_named() {
 
 /// After a crash a node asks the members for their records, and waits less than a person's question does.
 #[test]
-#[ignore = "extended: pauses a node"]
+#[ignore = "full: CI has questions to nodes that answer in time, not a node that is late after a start"]
 fn a_start_shortens_no_wait_for_records() {
     let mut cluster = TestCluster::start();
     cluster.procs[2].as_ref().unwrap().signal(Signal::STOP);
@@ -143,7 +143,7 @@ fn a_start_shortens_no_wait_for_records() {
 
 /// Such a node cannot tell a device from a front that has joined meanwhile.
 #[test]
-#[ignore = "extended: restarts all nodes"]
+#[ignore = "full: CI has the count of refusals in a cluster that has just formed"]
 fn a_node_that_catches_up_lists_no_refused_device() {
     let mut cluster = TestCluster::start();
     (0..3).for_each(|index| cluster.kill_node(index));
@@ -215,7 +215,7 @@ fn records_give_way_to_mail_and_come_back() {
 }
 
 #[test]
-#[ignore = "extended: needs an older release"]
+#[ignore = "full: CI has the data of 0.3.0"]
 fn records_of_0_3_0_are_taken_over_whole() {
     let (old, new) = (released_program("0.3.0"), binary("posthouse"));
     needs!(old);

@@ -13,7 +13,7 @@ use super::succeeds;
 use crate::console::site::blocks;
 
 #[test]
-#[ignore = "extended: boots machines"]
+#[ignore = "full: CI has the packages, not the playbook"]
 fn the_playbook_installs_and_upgrades_a_cluster() {
     needs!("ansible-playbook", "ssh", "ssh-keygen");
     let Some(mut site) = Site::start() else { return };

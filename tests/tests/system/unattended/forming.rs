@@ -266,7 +266,7 @@ fn new_founders_find_the_further_nodes() {
 
 /// The founder that creates the cluster, and a founder that joins it.
 #[test]
-#[ignore = "extended: forms many clusters"]
+#[ignore = "full: CI has the simulation, which kills nodes while they form a cluster"]
 fn a_founder_may_be_killed_at_each_step() {
     needs!(Ability::Tracing, "openssl");
     let (renames, creations) = ("rename,renameat,renameat2", "mkdir,mkdirat");

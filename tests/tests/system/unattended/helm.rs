@@ -25,7 +25,7 @@ const OFFICE: Ipv4Addr = Ipv4Addr::new(10, 98, 0, 5);
 const UPGRADE: &str = "helm upgrade posthouse deploy/helm --values values.yaml --no-hooks";
 
 #[test]
-#[ignore = "extended: needs a large server"]
+#[ignore = "full: CI has a cluster that forms by itself, not on Kubernetes"]
 fn the_chart_forms_grows_and_shrinks_a_cluster() {
     needs!(Ability::Networks, "openssl", "setpriv");
     if !tools().join("kubernetes/bin/kube-apiserver").exists() {

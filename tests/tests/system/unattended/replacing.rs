@@ -124,13 +124,13 @@ fn replace_in_turn(waiting: usize, rounds: usize) {
 }
 
 #[test]
-#[ignore = "extended: replaces nine disks under load"]
+#[ignore = "full: CI has a story of the simulation for each signal"]
 fn disks_replaced_at_each_signal_lose_nothing() {
     replace_in_turn(600, 1);
 }
 
 #[test]
-#[ignore = "a quarter of an hour; docs/internals/testing.md has the command"]
+#[ignore = "by hand: a quarter of an hour"]
 fn disks_are_replaced_with_a_long_queue() {
     replace_in_turn(3_000, 5);
 }

@@ -66,7 +66,7 @@ impl Farm {
 }
 
 #[test]
-#[ignore = "extended: forms two clusters"]
+#[ignore = "full: CI has a story of the simulation"]
 fn a_cluster_without_its_volumes_loses_no_mail() {
     needs!("openssl");
     let (mut farm, next_hop) = (Farm::formed(3), Farm::at(60, free_port()));
@@ -142,7 +142,7 @@ fn advises_only_to_leave(status: &str) {
 }
 
 #[test]
-#[ignore = "extended: replaces all disks"]
+#[ignore = "full: CI has a story of the simulation"]
 fn a_replaced_disk_returns_and_joins_again() {
     needs!("openssl");
     let (mut farm, next_hop) = (Farm::formed(3), Farm::at(60, free_port()));

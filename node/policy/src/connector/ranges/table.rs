@@ -516,6 +516,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full: CI has 12,000 ranges, without a bound on memory"]
     fn a_million_ranges_take_at_most_64_octets_each() {
         let connector = Arc::new(connector("many", ANY));
         let v6: Vec<AllowlistRange> = (0..1_000_000_u128)

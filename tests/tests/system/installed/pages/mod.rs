@@ -15,7 +15,7 @@ use self::migration::exchange_is_switched_off;
 use self::proxies::proxies_keep_the_address_of_a_device;
 
 #[test]
-#[ignore = "extended: boots machines"]
+#[ignore = "full: CI has the API, backups, drains, imports and logins on loopback, and commands that parse"]
 fn the_manual_runs_on_the_installed_site() {
     needs!("/usr/sbin/samba", "ldbmodify", "faketime", "openssl", "python3");
     let Some(mut site) = Site::start() else { return };
