@@ -1,4 +1,4 @@
-//! Three nodes, a front and a sink, as processes of the binaries under test.
+//! Nodes, a front and a sink, as processes of the binaries under test.
 
 use std::fs::{File, Permissions};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -346,6 +346,8 @@ pub struct Place {
 
 /// Where the processes of a cluster run, and additional lines for their files.
 pub struct Stage<'a> {
+    /// The number of nodes at the start. They are named `n1`, `n2` and so on.
+    pub nodes: usize,
     /// Called with the name (`sink`, `n1`, `n2`, `n3`, `front`) and directory of each process, before the directory is
     /// used.
     pub place: &'a dyn Fn(&str, &Path) -> Place,
@@ -372,9 +374,11 @@ fn on_loopback(name: &str, _: &Path) -> Place {
 }
 
 impl Stage<'_> {
+    /// Three nodes on loopback.
     pub fn loopback() -> Self {
         let (listen, target) = (Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into());
         Self {
+            nodes: 3,
             place: &on_loopback,
             listen,
             target,
@@ -396,7 +400,7 @@ impl Stage<'_> {
 pub const EVERY_SECOND: &str = "[queue]\nglitch_retry_interval = \"1s\"\ntransient_failure_retry_interval = \"1s\"\n\
     message_retry_interval = \"1s\"\noutbound_connection_failure_retry_interval = \"1s\"\n";
 
-/// Three nodes, a front and a sink.
+/// Nodes, a front and a sink.
 pub struct TestCluster {
     pub nodes: Vec<NodeAddresses>,
     pub procs: Vec<Option<Proc>>,
@@ -428,7 +432,7 @@ fn local(port: u16) -> SocketAddr {
 }
 
 impl TestCluster {
-    /// Starts the cluster and creates the objects that most tests need: accepted domain `corp.example`, connector
+    /// Starts three nodes and creates the objects that most tests need: accepted domain `corp.example`, connector
     /// `printers` for 127.0.31.0/24, route `*` to the sink, credential `scanner@corp.example`.
     pub fn start() -> Self {
         Self::start_with("")
@@ -437,6 +441,16 @@ impl TestCluster {
     /// Starts a cluster with more lines in every node file.
     pub fn start_with(extra: &str) -> Self {
         Self::start_on(&Stage { node_lines: extra, ..Stage::loopback() })
+    }
+
+    /// Like [`Self::start`], for claims that need no second node and no second copy.
+    pub fn one_node() -> Self {
+        Self::one_node_with("")
+    }
+
+    /// Starts one node with more lines in its file.
+    pub fn one_node_with(extra: &str) -> Self {
+        Self::start_on(&Stage { nodes: 1, node_lines: extra, ..Stage::loopback() })
     }
 
     /// Starts a cluster on this stage.
@@ -455,7 +469,8 @@ impl TestCluster {
         let sink_args = ["sink", "--listen", &sink_addr.to_string(), "--maildir", maildir.to_str().unwrap()];
         let netns = at_sink.netns.as_deref();
         let sink = Proc::start_in(netns, "sink", &root, &binary("posthouse"), &sink_args.map(str::to_owned));
-        let nodes: Vec<_> = ["n1", "n2", "n3"].map(|name| node_files(&root, name, place(name), stage)).into();
+        let names = (1..=stage.nodes).map(|number| format!("n{number}"));
+        let nodes: Vec<_> = names.map(|name| node_files(&root, &name, place(&name), stage)).collect();
         let procs = nodes.iter().map(|node| Some(start_node(&root, node))).collect();
         let at_front = place("front");
         let ports = [free_port(), free_port(), free_port()];
@@ -523,9 +538,9 @@ impl TestCluster {
     }
 
     fn init(&mut self) {
-        for socket in ["n1/node.sock", "n2/node.sock", "n3/node.sock", "front/front.sock"] {
-            let path = self.path().join(socket);
-            until(START, socket, || path.exists().then_some(()));
+        let sockets = self.nodes.iter().map(|node| node.dir.join("node.sock"));
+        for socket in sockets.chain([self.path().join("front/front.sock")]) {
+            until(START, &socket.display().to_string(), || socket.exists().then_some(()));
         }
         let first = self.local_ctl("n1/node.sock");
         let words = ["cluster", "init", "--name", "test", "--context", "test", "--smtp-name", "localhost"];
@@ -533,8 +548,8 @@ impl TestCluster {
         // In parallel, because each command waits for disks and other nodes. Node ids follow the order of the nodes.
         self.password = std::thread::scope(|scope| {
             scope.spawn(|| {
-                for node in ["n2", "n3"] {
-                    self.join(&first, &format!("{node}/node.sock"), "node", "voter");
+                for node in &self.nodes[1..] {
+                    self.join(&first, &format!("{}/node.sock", node.name), "node", "voter");
                 }
             });
             scope.spawn(|| self.join(&first, "front/front.sock", "front", "front"));
@@ -545,7 +560,7 @@ impl TestCluster {
             self.make_credential(&first, &self.user)
         });
         // The front answers as soon as one node is ready, and tests also connect to the last node itself.
-        until(START, "n3 has caught up", || {
+        until(START, "the last node has caught up", || {
             (!first.try_json(&["cluster", "status"])?.to_string().contains("catching-up")).then_some(())
         });
         self.wait_for_front();

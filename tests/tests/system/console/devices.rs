@@ -28,7 +28,7 @@ impl Site {
 #[test]
 fn a_refusal_has_its_cause_and_cure() {
     needs!("curl");
-    let cluster = TestCluster::start_with(CONSOLE);
+    let cluster = TestCluster::one_node_with(CONSOLE);
     let admin = cluster.invited("anna", "admin");
     let mut site = Site { cluster, admin };
     claims! {

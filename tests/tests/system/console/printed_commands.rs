@@ -26,7 +26,7 @@ struct Site {
 #[ignore = "extended: a quick test covers its subject"]
 fn printed_commands_run_only_what_they_show() {
     needs!("curl");
-    let cluster = TestCluster::start_with(CONSOLE);
+    let cluster = TestCluster::one_node_with(CONSOLE);
     cluster.ctl.ok(&["credential", "create", "erp", "--sender", "erp@corp.example", "--generate"]);
     // A log of Postfix has no port, so its logins are checked at port 25.
     cluster.ctl.ok(&["connector", "set", "default", "--auth", "optional"]);

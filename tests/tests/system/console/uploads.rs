@@ -24,7 +24,7 @@ struct Site {
 #[ignore = "extended: quick tests cover the importers"]
 fn exports_and_certificates_are_uploaded() {
     needs!("curl", "openssl");
-    let cluster = TestCluster::start_with(CONSOLE);
+    let cluster = TestCluster::one_node_with(CONSOLE);
     let mut site = Site { admin: cluster.invited("anna", "admin"), cluster };
     claims! {
         site;

@@ -37,7 +37,7 @@ fn python() -> Command {
 
 fn relay(mut python: Command, first_seed: u32, count: u32, writers: &[String]) {
     needs!("openssl", tools().join("venv/bin/dkimverify"));
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     cluster.ctl.says("connector set printers --leniencies repair_line_endings --binary-mime-enabled true", 0, &[]);
     let mut check = python
         .current_dir(repository().join("tests/content"))

@@ -214,7 +214,7 @@ fn rotation_waits_for_the_record(cluster: &TestCluster, records: &mut Records) {
 #[ignore = "extended: a quick test covers its subject"]
 fn a_short_key_is_refused_with_the_way_out() {
     needs!("openssl");
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     let file = cluster.path().join("mail.private");
     for (domain, form) in [("pkcs1.example", &["-traditional"][..]), ("pkcs8.example", &[])] {
         let made = Command::new("openssl").arg("genrsa").args(form).arg("-out").arg(&file).arg("1024").output();

@@ -25,7 +25,7 @@ fn local() -> SocketAddr {
 fn a_dead_name_server_is_named_in_time() {
     let silent = UdpSocket::bind(local()).unwrap();
     let dns = silent.local_addr().unwrap();
-    let cluster = TestCluster::start_with(&format!("[dns]\nservers = [\"{dns}\"]\n"));
+    let cluster = TestCluster::one_node_with(&format!("[dns]\nservers = [\"{dns}\"]\n"));
     cluster.ctl.ok(&["route", "add", "partner.example", "--mx"]);
     let output = cluster.ctl.run(&["route", "test", "a@partner.example"]);
     let said = String::from_utf8_lossy(&output.stdout);
@@ -161,7 +161,7 @@ fn dane_behind_bind() {
     let log = dir.path().join("named.log");
     until(SOON, "BIND runs", || std::fs::read_to_string(&log).ok()?.contains("all zones loaded").then_some(()));
     let lines = format!("[dns]\nservers = [\"{dns}\"]\ntrust_anchor_file = \"{}\"\n", anchor.display());
-    let mut cluster = TestCluster::start_with(&lines);
+    let mut cluster = TestCluster::one_node_with(&lines);
     cluster.ctl.ok(&["route", "add", "*.example", "--mx", "--name", "world"]);
     claims! {
         cluster;

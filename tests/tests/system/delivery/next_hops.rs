@@ -167,7 +167,7 @@ fn fail_at_each_step(cluster: &TestCluster, sink: &Path) -> Vec<Failing> {
 fn postfix_smtp_sink_takes_messages() {
     needs!(third_party("usr/sbin/smtp-sink"));
     let sink = third_party("usr/sbin/smtp-sink");
-    let cluster = TestCluster::start_with(EVERY_SECOND);
+    let cluster = TestCluster::one_node_with(EVERY_SECOND);
     let dir = |name: &str| cluster.path().join("hops").join(name);
     // Options with which it accepts the message: no ESMTP, EHLO refused, no pipelining, no 8BITMIME, slow.
     for (name, options) in [
@@ -222,7 +222,7 @@ fn aiosmtpd_takes_messages_with_tls_and_login() {
     needs!("openssl", "/usr/lib/python3/dist-packages/aiosmtpd", tools().join("scram/scramp"));
     // Debian's package is for Debian's Python, which need not be the first in `PATH`.
     let python = "/usr/bin/python3";
-    let cluster = TestCluster::start_with(EVERY_SECOND);
+    let cluster = TestCluster::one_node_with(EVERY_SECOND);
     let dir = |name: &str| cluster.path().join("hops").join(name);
     let (cert, key) = (cluster.path().join("hop.crt"), cluster.path().join("hop.key"));
     // A self-signed certificate of a server. By default, openssl makes one of an authority, which is not valid for a
@@ -308,7 +308,7 @@ fn aiosmtpd_takes_messages_with_tls_and_login() {
 #[test]
 fn exim_takes_messages_over_tls() {
     needs!(Ability::Root, third_party("exim/exim4"));
-    let cluster = TestCluster::start_with(EVERY_SECOND);
+    let cluster = TestCluster::one_node_with(EVERY_SECOND);
     let dir = cluster.path().join("hops/exim");
     let hop = Hop::exim(&dir);
     cluster.ctl.ok(&["route", "add", "exim.example", "--to", &hop.addr.to_string()]);

@@ -31,7 +31,10 @@ struct Cloud {
 
 impl Cloud {
     fn start() -> Self {
-        let cluster = TestCluster::start();
+        Self::beside(TestCluster::start())
+    }
+
+    fn beside(cluster: TestCluster) -> Self {
         let tls = TlsServer::new(cluster.path());
         let endpoint = TokenEndpoint::start(&tls);
         let server = SubmissionServer::start(SocketAddr::from(([127, 0, 0, 1], 0)), &tls, &endpoint);
@@ -134,7 +137,7 @@ fn device_mail_leaves_with_a_token_of_each_node() {
 #[ignore = "extended: a quick test covers its subject"]
 fn refusals_of_the_provider_are_explained() {
     needs!("openssl");
-    let cloud = Cloud::start();
+    let cloud = Cloud::beside(TestCluster::one_node());
     let demand = |parts: &[&str]| {
         let tested = cloud.test();
         let verdict = tested["verdict"].as_str().unwrap();
@@ -214,7 +217,7 @@ fn refusals_of_the_provider_are_explained() {
 #[ignore = "extended: a quick test covers its subject"]
 fn other_secrets_are_used_as_they_are() {
     needs!("openssl");
-    let cloud = Cloud::start();
+    let cloud = Cloud::beside(TestCluster::one_node());
     let dir = cloud.cluster.path();
     let [certificate, key] =
         [&cloud.tls.certificate, &cloud.tls.key].map(|file| std::fs::read_to_string(file).unwrap());
@@ -296,7 +299,7 @@ fn replaced_refresh_tokens_reach_all_nodes() {
 #[ignore = "extended: a quick test covers its subject"]
 fn tls_begins_by_port_or_by_setting() {
     needs!(Ability::Root, "openssl");
-    let cloud = Cloud::start();
+    let cloud = Cloud::beside(TestCluster::one_node());
     let connected = || cloud.test()["connected"].as_str().unwrap_or_default().contains("with TLS");
     let verdict = || cloud.test()["verdict"].as_str().unwrap_or_default().to_owned();
     let implicit = Manners { tls_on_connect: true, ..Manners::default() };
@@ -337,7 +340,7 @@ fn tls_begins_by_port_or_by_setting() {
 #[ignore = "extended: a quick test covers its subject"]
 fn a_pfx_file_is_a_secret() {
     needs!("openssl");
-    let cloud = Cloud::start();
+    let cloud = Cloud::beside(TestCluster::one_node());
     let file = cloud.cluster.path().join("app.pfx").display().to_string();
     let export = |password: &str| {
         let [certificate, key] = [&cloud.tls.certificate, &cloud.tls.key].map(|file| file.to_str().unwrap());

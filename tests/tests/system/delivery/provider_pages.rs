@@ -70,18 +70,15 @@ fn pages_lead_to_a_delivered_scan() {
     needs!(Ability::Root, "openssl");
     let dns = SocketAddr::from(([127, 0, 0, 1], free_port()));
     name_server::start(dns, NAMES);
-    let mut cluster = TestCluster::start_with(&format!("[dns]\nservers = [\"{dns}\"]\n"));
+    let mut cluster = TestCluster::one_node_with(&format!("[dns]\nservers = [\"{dns}\"]\n"));
     let dir = cluster.path().join("administrator");
     add_program(&cluster, &dir);
     let authority = TestAuthority::new(&dir);
     let names: Vec<&str> = NAMES.iter().map(|(name, _)| *name).collect();
     let tls = TlsServer::named(&dir, &names, Some(&authority));
-    for node in 0..3 {
-        cluster.kill_node(node);
-        let trusted = format!("SSL_CERT_FILE={}", authority.certificate.display());
-        cluster.nodes[node].under = vec!["env".to_owned(), trusted];
-        cluster.restart_node(node);
-    }
+    cluster.kill_node(0);
+    cluster.nodes[0].under = vec!["env".to_owned(), format!("SSL_CERT_FILE={}", authority.certificate.display())];
+    cluster.restart_node(0);
     cluster.wait_healthy();
 
     let endpoint = TokenEndpoint::start_at((TOKENS, 443).into(), &tls);

@@ -117,7 +117,7 @@ fn whoever_runs_the_relay_hears(cluster: &TestCluster) {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn report_without_a_next_hop_quotes_no_server() {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     cluster.wait_healthy();
     let retries = ["--message-expiration-timeout", "10s", "--glitch-retry-interval", "2s"];
     let add = ["route", "add", "dead.example", "--name", "inner", "--to", "127.0.65.9:2599"];
@@ -141,7 +141,7 @@ fn report_without_a_next_hop_quotes_no_server() {
 #[ignore = "extended: a quick test covers its subject"]
 fn two_clusters_notice_a_loop_between_them() {
     let clusters = ["one.example", "other.example"].map(|name| {
-        let cluster = TestCluster::start();
+        let cluster = TestCluster::one_node();
         cluster.wait_healthy();
         let create = format!(
             "connector create strict --from 127.0.32.99 --fqdn {name} --max-hop-count 20 --permission-groups= --rights \

@@ -35,7 +35,7 @@ fn send(node: SocketAddr, device: &str, from: &str, to: &str, id: &str) {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn messages_take_the_most_specific_route() {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     cluster.ctl.ok(&["connector", "create", "scanners", "--template", "anonymous-relay", "--from", "127.0.57.7"]);
     let addresses = [(); 5].map(|()| local());
     let hops = addresses.map(NextHop::start);

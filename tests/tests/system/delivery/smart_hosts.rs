@@ -37,7 +37,7 @@ fn smart_hosts_on_one_cluster() {
     needs!("openssl");
     let dns = local();
     name_server::start(dns, NAMES);
-    let mut cluster = TestCluster::start_with(&format!("[dns]\nservers = [\"{dns}\"]\n"));
+    let mut cluster = TestCluster::one_node_with(&format!("[dns]\nservers = [\"{dns}\"]\n"));
     claims! {
         cluster;
         a_refused_password_is_tried_once,

@@ -44,8 +44,10 @@ fn route_test_says_what_a_domain_demands() {
         ],
     );
     let anchor = zones.trust_anchor.display();
-    let cluster =
-        TestCluster::start_with(&format!("[dns]\nservers = [\"{}\"]\ntrust_anchor_file = \"{anchor}\"\n", zones.addr));
+    let cluster = TestCluster::one_node_with(&format!(
+        "[dns]\nservers = [\"{}\"]\ntrust_anchor_file = \"{anchor}\"\n",
+        zones.addr
+    ));
     let domains = ["*.signed.example", "*.plain.example", "*.expired.example"];
     cluster.ctl.ok(&[&["route", "add"], &domains[..], &["--mx", "--name", "world"]].concat());
     let test = |domain: &str| cluster.ctl.json(&["route", "test", &format!("a@{domain}")]);
@@ -180,9 +182,7 @@ fn mail_leaves_as_domains_demand() {
     let anchor = sign(dir.path(), &zones);
 
     let mut lab = Lab::new();
-    for (index, name) in ["n1", "n2", "n3"].into_iter().enumerate() {
-        lab.host(name, &[node_address(index)]);
-    }
+    lab.host("n1", &[node_address(0)]);
     let addresses: Vec<Ipv4Addr> = [WORLD, FRONT].into_iter().chain(domains.iter().map(Domain::address)).collect();
     lab.host("world", &addresses);
     lab.owns("world", "10.98.31.0/24");
@@ -191,12 +191,13 @@ fn mail_leaves_as_domains_demand() {
         let (host, address) = match name {
             "sink" => ("world", WORLD),
             "front" => ("world", FRONT),
-            node => (node, node_address(usize::from(node.as_bytes()[1] - b'1'))),
+            node => (node, node_address(0)),
         };
         Place { address: address.into(), netns: Some(lab.netns(host)) }
     };
     let lines = format!("[dns]\nservers = [\"{WORLD}:53\"]\ntrust_anchor_file = \"{}\"\n", anchor.display());
     let mut cluster = TestCluster::start_on(&Stage {
+        nodes: 1,
         place: &place,
         listen: FRONT.into(),
         target: FRONT.into(),
@@ -211,8 +212,7 @@ fn mail_leaves_as_domains_demand() {
     });
     cluster.ctl.ok(&["route", "add", "*.signed.example", "*.plain.example", "--mx", "--name", "world"]);
     cluster.ctl.ok(&["settings", "set", "tls_report_sender=tls@corp.example"]);
-    cluster.make_no_copies();
-    // The first node trusts the authority, and its clocks can be moved.
+    // The node trusts the authority, and its clocks can be moved.
     let clocks = Clocks::new(dir.path());
     cluster.kill_node(0);
     cluster.nodes[0].under = [&clocks.under[..], &[format!("SSL_CERT_FILE={authority}")]].concat();

@@ -20,7 +20,7 @@ const BCRYPT: &str = "$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WI
 #[ignore = "extended: waits for a minute"]
 fn alertmanager_is_told_and_a_failure_is_named() {
     needs!(PROGRAM, "curl");
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     let (ctl, tls, address) = (&cluster.ctl, TlsServer::new(cluster.path()), format!("127.0.0.1:{}", free_port()));
     let (certificate, key) = (tls.certificate.to_str().unwrap(), tls.key.display());
     let web = format!(

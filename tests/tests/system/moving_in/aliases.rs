@@ -18,7 +18,7 @@ fn aliases_and_rewrites_on_one_cluster() {
     needs!("curl");
     let folder = tempfile::tempdir().unwrap();
     let pickup = format!("[[pickup]]\ndirectory = \"{}\"\nconnector = \"printers\"\n", folder.path().display());
-    let mut cluster = TestCluster::start_with(&format!("{CONSOLE}\n{pickup}"));
+    let mut cluster = TestCluster::one_node_with(&format!("{CONSOLE}\n{pickup}"));
     cluster.ctl.ok(&["connector", "set", "default", "--tarpit-interval", "0s"]);
     claims! {
         cluster;

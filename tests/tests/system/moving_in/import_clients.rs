@@ -59,7 +59,7 @@ fn with_verdict(cluster: &TestCluster, arguments: &str, verdict: &str) -> String
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn advice_for_clients_of_exchange_works() {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     // With two relay connectors, `explain` has no command without a placeholder.
     cluster.ctl.says("connector create apps --template anonymous-relay --from 10.99.0.1", 0, &[]);
     let logs = repository().join("ctl/tests/import/logs");
@@ -134,7 +134,7 @@ fn clients_in_the_log_of_postfix_can_move() {
     needs!(Ability::Networks, "unshare", "openssl", Postfix::program());
     let (mut lab, tables) = (Lab::new(), tempfile::tempdir().unwrap());
     let netns = lab.host("old", &[Ipv4Addr::new(10, 0, 0, 5)]);
-    let (cluster, trust) = (TestCluster::start(), certificate(tables.path()));
+    let (cluster, trust) = (TestCluster::one_node(), certificate(tables.path()));
     let logins = lab.at("old", || TcpListener::bind("127.0.0.1:12345").unwrap());
     std::thread::spawn(move || accept_logins(&logins));
     let old: SocketAddr = (Ipv4Addr::LOCALHOST, 25).into();

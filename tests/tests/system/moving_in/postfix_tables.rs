@@ -72,7 +72,7 @@ fn imported_tables_give_the_envelopes_of_postfix() {
 }
 
 fn compare(netns: &str) {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     let tables = cluster.path().join("tables");
     fs::create_dir(&tables).unwrap();
     TABLES.iter().for_each(|(name, text)| fs::write(tables.join(name), text).unwrap());

@@ -11,7 +11,7 @@ use super::file;
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn saved_files_are_read() {
-    let mut cluster = TestCluster::start();
+    let mut cluster = TestCluster::one_node();
     claims! {
         cluster;
         passwords_go_to_a_new_file,

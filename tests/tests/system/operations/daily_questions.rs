@@ -136,7 +136,7 @@ fn one_device_is_blocked_as_advised(cluster: &TestCluster) {
 #[ignore = "extended: a quick test covers its subject"]
 fn slips_are_caught_and_errors_lead_on() {
     needs!("script", "openssl");
-    let mut cluster = TestCluster::start();
+    let mut cluster = TestCluster::one_node();
     claims! {
         cluster;
         a_terminal_is_asked_before_a_list_shrinks,

@@ -11,7 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn text_from_outside_stays_text() {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     let ctl = &cluster.ctl;
     ctl.ok(&[
         "connector",

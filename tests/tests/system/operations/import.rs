@@ -26,7 +26,7 @@ impl<'a> Device<'a> {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn devices_keep_their_rights_after_an_import_from_exchange() {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     let fixtures = repository().join("ctl/tests/import/exchange");
     // The first export as Export-Clixml saves it: UTF-16 with a mark, and CRLF.
     let first = cluster.path().join("ex01.xml");
@@ -70,7 +70,7 @@ fn devices_keep_their_rights_after_an_import_from_exchange() {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn apply_names_the_limit_of_connectors_at_once() {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     // With the four of the cluster they are one too many.
     let connector = |n: u32| format!("[connector.c{n}]\nfrom = \"10.0.{}.{}\"\n", n / 256, n % 256);
     let file = cluster.path().join("many.toml");
@@ -172,7 +172,7 @@ fn advice(cluster: &TestCluster, import: &[&str], part: &str) -> Vec<String> {
 
 #[test]
 fn the_tasks_of_an_import_work_as_printed() {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     let follow = |words: &[String]| {
         cluster.ctl.ok(&words.iter().map(String::as_str).chain(["--yes"]).collect::<Vec<_>>());
     };

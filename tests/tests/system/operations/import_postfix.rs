@@ -44,6 +44,7 @@ fn postfix_and_the_imported_cluster_agree() {
     });
     let place = |_: &str, _: &Path| Place { address: HERE.into(), netns: Some(netns.clone()) };
     let cluster = TestCluster::start_on(&Stage {
+        nodes: 1,
         place: &place,
         listen: HERE.into(),
         target: HERE.into(),

@@ -141,7 +141,7 @@ fn sessions_can_be_followed_without_secrets() {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn a_slow_reader_loses_lines_not_mail() {
-    let mut cluster = TestCluster::start();
+    let mut cluster = TestCluster::one_node();
     cluster.wait_healthy();
     let create = "connector create loud --template anonymous-relay --from 127.0.71.0/24 --max-protocol-errors 0";
     cluster.ctl.ok(&create.split(' ').collect::<Vec<_>>());

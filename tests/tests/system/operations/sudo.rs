@@ -15,7 +15,7 @@ const ROOT: (u32, u32) = (0, 0);
 #[ignore = "extended: needs root"]
 fn new_files_belong_to_the_caller_of_sudo() {
     needs!(Ability::Root, "setpriv");
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     let ctl = cluster.own_ctl(0);
     ctl.says(&format!("route add waits.example --to 127.0.0.1:{}", free_port()), 0, &[]);
     cluster.wait_healthy();

@@ -299,7 +299,7 @@ fn scram_and_client_certificates_work_if_offered() {
 #[test]
 fn every_auth_exchange_gets_its_answer() {
     needs!("python3");
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     cluster.ctl.ok(&["connector", "set", "submission", "--auth-tarpit-interval", "0s", "--max-protocol-errors", "0"]);
     let good = plain(&cluster.user, &cluster.password);
     // Before TLS, no mechanism is offered and no login is read.

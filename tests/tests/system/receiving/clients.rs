@@ -214,7 +214,7 @@ fn eight_clients_relay_and_submit() {
         tools().join("venv/bin/python3"),
         tools().join("node_modules/nodemailer")
     );
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     for connector in ["submission", "submissions"] {
         cluster.ctl.ok(&["connector", "set", connector, "--auth-tarpit-interval", "0s"]);
     }

@@ -85,7 +85,7 @@ const NO_SETTINGS: &[&str] = &[
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn connector_settings_are_kept_as_typed() {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     let ctl = &cluster.ctl;
     ctl.ok(&["connector", "create", "plain", "--from", "127.0.74.1"]);
     let typed = SETTINGS.iter().flat_map(|(flag, value, _, _)| [*flag, *value]);

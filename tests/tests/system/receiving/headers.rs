@@ -20,7 +20,7 @@ fn delivered(cluster: &TestCluster, name: &str, message: &str) -> (String, Strin
 
 #[test]
 fn headers_leave_as_they_should() {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     let from = "From: <scan@corp.example>\r\nSubject: A scan";
     for (name, message, has, lacks) in [
         ("bcc", format!("{from}\r\nBcc: <works-council@corp.example>"), "\r\nSubject: A scan\r\n", "council"),

@@ -136,7 +136,7 @@ fn large_messages_do_not_raise_memory() {
 #[ignore = "extended: a long run under load"]
 fn failed_logins_do_not_raise_memory() {
     needs!("python3");
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     let slow = ["--auth-tarpit-interval", "0s", "--max-logon-failures", "0", "--max-protocol-errors", "0"];
     cluster.ctl.ok(&[&["connector", "set", "submission"][..], &slow].concat());
     let node = cluster.procs[0].as_ref().unwrap();

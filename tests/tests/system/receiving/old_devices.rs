@@ -13,7 +13,7 @@ const TLS_1_0: [&str; 3] = ["-tls1", "-cipher", "AES128-SHA:@SECLEVEL=0"];
 #[ignore = "extended: a quick test covers its subject"]
 fn old_devices_are_served_or_told_why_not() {
     needs!("openssl");
-    let mut cluster = TestCluster::start();
+    let mut cluster = TestCluster::one_node();
     claims! {
         cluster;
         a_client_that_knows_only_rsa_is_served,

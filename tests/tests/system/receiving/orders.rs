@@ -255,13 +255,13 @@ fn closes(wire: &mut Wire, beginnings: &[&str]) -> Result<()> {
 #[ignore = "extended: a quick test covers its subject"]
 fn illegal_command_orders_send_nothing() {
     needs!("openssl");
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     // A short inactivity timeout, because the default of a minute would only make the test slow.
     let connector = "connector create strange --from 127.0.61.0/24 --auth-mechanism tls,basic_auth \
                      --permission-groups anonymous_users,exchange_users --auth-tarpit-interval 0s \
                      --connection-inactivity-timeout 3s --max-inbound-connection-per-source unlimited";
     cluster.ctl.ok(&connector.split_ascii_whitespace().collect::<Vec<_>>());
-    let targets = [("a node", cluster.nodes[1].smtp), ("the front", cluster.smtp)];
+    let targets = [("a node", cluster.nodes[0].smtp), ("the front", cluster.smtp)];
     let wrong: Vec<String> = std::thread::scope(|scope| {
         let mut running = Vec::new();
         for (number, order) in ORDERS.iter().enumerate() {
@@ -292,7 +292,7 @@ fn illegal_command_orders_send_nothing() {
 /// The cases of published STARTTLS tests, by their labels.
 fn starttls_forgets_the_clear(cluster: &TestCluster) {
     let trust = cluster.trust();
-    let target = cluster.nodes[1].smtp;
+    let target = cluster.nodes[0].smtp;
     let open = |source: &str| {
         let mut wire = Wire::greeted(source, target).unwrap();
         wire.expect_to("EHLO before.example", "250").unwrap();
@@ -388,7 +388,7 @@ fn starttls_forgets_the_clear(cluster: &TestCluster) {
     assert!(!String::from_utf8_lossy(&said).contains("250"), "a message was taken in the clear: {said:?}");
 
     // Port 465: cleartext instead of a handshake is not accepted.
-    for target in [cluster.nodes[1].submissions, cluster.submissions] {
+    for target in [cluster.nodes[0].submissions, cluster.submissions] {
         let mut wire = Wire::connect("127.0.61.207".parse().unwrap(), target).unwrap();
         wire.send("EHLO x\r\nMAIL FROM:<a@corp.example>\r\n").unwrap();
         let said = wire.until_closed(DEADLINE).expect("closed without TLS on 465");

@@ -100,7 +100,7 @@ fn a_slow_disk_refuses_messages() {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn settings_are_validated() {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     let value = |key: &str| cluster.ctl.json(&["settings", "show", key])["value"].as_str().unwrap().to_owned();
     assert_eq!(value("back_pressure_disk_space"), "89/99/90/80");
     cluster.ctl.ok(&["settings", "set", "back_pressure_disk_space=50/60/55/40", "relay_addresses_max=9"]);

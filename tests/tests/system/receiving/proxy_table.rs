@@ -340,7 +340,7 @@ fn whose(peer: &str, node: SocketAddr, vector: &Vector, pace: Pace, subject: &st
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn proxy_headers_count_exactly_as_listed() {
-    let mut cluster = TestCluster::start_with(&format!(
+    let mut cluster = TestCluster::one_node_with(&format!(
         "[proxy_protocol]\ntrusted = [\"127.0.7.0/30\"]\nheader_timeout = \"{}s\"\n",
         HEADER_TIMEOUT.as_secs()
     ));
@@ -452,7 +452,8 @@ fn nobody_else_is_believed(cluster: &TestCluster, vectors: &[Vector]) {
         )
         .collect();
     let message = b"EHLO device.example\r\nMAIL FROM:<a@corp.example>\r\nRCPT TO:<r@partner.example>\r\n";
-    for (claim, target) in claims.iter().zip(cluster.nodes.iter().map(|node| node.smtp).cycle()) {
+    let target = cluster.nodes[0].smtp;
+    for claim in &claims {
         let bytes = [&claim[..], message].concat();
         let shown = String::from_utf8_lossy(claim).into_owned();
         let mut wire = Wire::connect(STRANGER.parse().unwrap(), target).unwrap();

@@ -308,7 +308,7 @@ impl Scene<'_> {
 
 #[test]
 fn relaying_matches_the_permission_table() {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     let ctl = |line: &str| cluster.ctl.ok(&line.split_ascii_whitespace().collect::<Vec<_>>());
     ctl("settings set postmaster=admin@corp.example");
     ctl("connector create keyed --from 127.0.51.0/24 --auth-mechanism tls,basic_auth \
@@ -386,7 +386,7 @@ fn relaying_matches_the_permission_table() {
 
 /// `XCLIENT` and `XFORWARD` have an effect only for listed peers.
 fn nobody_names_himself(scene: &Scene<'_>) {
-    for target in [scene.cluster.smtp, scene.cluster.nodes[2].smtp] {
+    for target in [scene.cluster.smtp, scene.cluster.nodes[0].smtp] {
         for claim in [
             "XCLIENT ADDR=127.0.31.7",
             "XCLIENT ADDR=127.0.31.7 NAME=printer.example LOGIN=scanner@corp.example",

@@ -231,7 +231,7 @@ fn is_right(case: &Case, said: &[String], closed: bool) -> bool {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn one_message_never_becomes_two() {
-    let cluster = TestCluster::start();
+    let cluster = TestCluster::one_node();
     let set_up = "connector create keyed --from 127.0.51.0/24 --auth-mechanism tls,basic_auth \
                   --permission-groups exchange_users";
     cluster.ctl.ok(&set_up.split_ascii_whitespace().collect::<Vec<_>>());
