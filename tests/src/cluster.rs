@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use crate::faults::netns::{in_namespace, inside};
 use crate::strict_log::repeated_key;
-use crate::wait::{report, until};
+use crate::wait::{CTL_CALLS, report, until};
 
 /// Time limit for the start of a process on a busy machine.
 pub const START: Duration = Duration::from_secs(60);
@@ -228,6 +228,7 @@ impl Ctl {
 
     /// The command, not yet run.
     pub fn command(&self, args: &[&str]) -> Command {
+        CTL_CALLS.set(CTL_CALLS.get() + 1);
         let words: Vec<PathBuf> = self.under.iter().map(PathBuf::from).chain([binary("posthousectl")]).collect();
         let mut command = in_namespace(self.netns.as_deref(), &words[0]);
         command

@@ -20,7 +20,8 @@ pub fn until_read(server: SocketAddr, client: SocketAddr) {
     let asked = Instant::now();
     while unread(server, client) > 0 {
         assert!(asked.elapsed() < Duration::from_secs(30), "{server} does not read what {client} sent");
-        std::thread::sleep(Duration::from_micros(200));
+        // Many threads that ask often would take the processor from the server.
+        std::thread::sleep(asked.elapsed().clamp(Duration::from_micros(200), Duration::from_millis(10)));
     }
 }
 

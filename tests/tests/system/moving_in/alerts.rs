@@ -1,6 +1,7 @@
 //! Alerts at a real Alertmanager, behind a login and beside a proxy that refuses it.
 
 use std::path::Path;
+use std::time::Duration;
 
 use posthouse_tests::cluster::START;
 use posthouse_tests::faults::netns::run;
@@ -67,10 +68,15 @@ fn alertmanager_is_told_and_a_failure_is_named() {
     let [ending, lasting] = ["quota:address/127.0.31.7", "quota:address/127.0.31.8"];
     until(START, "both begin", || (shows(ending) && shows(lasting)).then_some(()));
     ctl.says("quota reset --client-ip 127.0.31.7", 0, &[]);
-    until(START, "its end", || (!shows(ending)).then_some(()));
+    // These waits take a minute, and each question starts curl.
+    let shows_later = |key: &str| {
+        std::thread::sleep(Duration::from_secs(1));
+        shows(key)
+    };
+    until(START, "its end", || (!shows_later(ending)).then_some(()));
     drop(first);
     let _second = start();
-    until(2 * START, "the open alert is repeated", || shows(lasting).then_some(()));
+    until(2 * START, "the open alert is repeated", || shows_later(lasting).then_some(()));
     ctl.until_it_says("status", "alerts do not reach wrong");
 
     let chat = AlertReceiver::start(&tls);
