@@ -4,14 +4,26 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use crate::faults::netns::run;
 pub use crate::needs::{cache, tools};
 use crate::repository;
 
 /// Where `tests/third_party.sh` stores its downloads.
 pub fn third_party(name: &str) -> PathBuf {
     tools().join("third-party").join(name)
+}
+
+/// `python3` with only its standard library. The wrapper of a version manager, the site packages and the system's trust
+/// store each cost more processor time than a short script.
+pub fn python() -> Command {
+    static INTERPRETER: LazyLock<String> =
+        LazyLock::new(|| run("python3", &["-c", "import sys; print(sys.executable)"]).trim().to_owned());
+    let mut python = Command::new(&*INTERPRETER);
+    python.arg("-S").env("SSL_CERT_FILE", "/dev/null");
+    python
 }
 
 /// Builds the library that moves clocks, in `dir`. Returns the words before a command that loads it.

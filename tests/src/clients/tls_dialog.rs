@@ -2,11 +2,12 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use serde_json::{Value, json};
 
 use crate::repository;
+use crate::tools::python;
 
 /// The server and options of a dialogue.
 #[derive(Clone, Debug)]
@@ -98,7 +99,7 @@ impl Waiting {
             "source": talk.source, "before": talk.before, "name": talk.name, "ca": talk.ca, "cert": cert, "key": key, "steps": steps,
             "prefix": talk.prefix, "fragment": talk.fragment, "split": talk.split,
         });
-        let mut child = Command::new("python3")
+        let mut child = python()
             .arg(repository().join("tests/clients/tls_dialog.py"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

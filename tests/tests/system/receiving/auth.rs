@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use posthouse_tests::clients::tls_dialog::{Talk, Waiting};
+use posthouse_tests::tools::python;
 use posthouse_tests::{TestCluster, Wire, needs, repository, until};
 use rustix::process::Signal;
 use serde_json::json;
@@ -162,7 +163,7 @@ fn scram_and_client_certificates_work_if_offered() {
     let plus = |more: &[&str]| {
         let target = cluster.nodes[0].submissions.to_string();
         ctl.ok(&["connector", "set", "submissions", "--auth-mechanism", mechanisms, "--auth-tarpit-interval", "0s"]);
-        let output = Command::new("python3")
+        let output = python()
             .arg(repository().join("tests/clients/scram_plus.py"))
             .args([target.as_str(), "erp", "pencil"])
             .args(more)

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
+use posthouse_tests::tools::python;
 use posthouse_tests::{TestCluster, needs, repository};
 use serde_json::Value;
 
@@ -13,7 +14,7 @@ struct Client<'a> {
 
 impl Client<'_> {
     fn smtplib(&self, target: SocketAddr, source: &str, id: &str, more: &[&str]) -> (u64, String) {
-        let output = Command::new("python3")
+        let output = python()
             .arg(repository().join("tests/clients/send.py"))
             .args(["--to-host", "localhost", "--port", &target.port().to_string(), "--source", source, "--id", id])
             .args(more)
