@@ -1,4 +1,4 @@
-//! Devices that never retry send 50 messages a second and more through two fronts, one connection each, while nodes are
+//! Devices that never retry send up to 60 messages a second through two fronts, one connection each, while nodes are
 //! killed, stopped, cut off, drained, upgraded and rejoined at random, and a new one joins. Then nodes are lost for
 //! longer, one with its disk. No device is refused or waits long for a banner, sessions break only if they were open on
 //! a node when it was lost, and every message with a `250` arrives.
@@ -18,8 +18,10 @@ use posthouse_tests::faults::strikes::{Loss, Striker, in_rotation, node_address}
 use posthouse_tests::stalls::ran_since;
 use posthouse_tests::{Ability, Outcome, TestCluster, needs, until};
 
-/// Number of parallel devices: enough for somewhat more than the minimum rate.
+/// Number of parallel devices: enough for somewhat more than the minimum rate of a full run.
 const DEVICES: usize = 30;
+/// The same in CI.
+const FEW_DEVICES: usize = 12;
 /// Deliveries that a lost node had under way, at most: nine on each connection to the only next hop.
 const UNDER_WAY_MAX: usize = 9 * 20;
 
@@ -51,7 +53,7 @@ fn second_front(lab: &Lab, cluster: &TestCluster, stage: &Stage<'_>) -> (Proc, S
     (front, SocketAddr::new(SECOND_FRONT.into(), ports[0]))
 }
 
-fn storm(lasts: Duration) {
+fn storm(devices: usize, lasts: Duration) {
     let mut lab = Lab::new();
     (0..4).for_each(|index| _ = lab.host(&format!("n{}", index + 1), &[node_address(index)]));
     lab.host("front", &[FRONT]);
@@ -85,7 +87,7 @@ fn storm(lasts: Duration) {
         let _stop = OnDrop(&stop);
         for target in [target, second] {
             let (tally, stop, netns) = (&tally, &stop, netns.as_deref());
-            scope.spawn(move || inside(netns, || tally.storm(DEVICES / 2, target, stop)));
+            scope.spawn(move || inside(netns, || tally.storm(devices / 2, target, stop)));
         }
         while began.elapsed() < lasts {
             if cluster.nodes.len() == 3 && began.elapsed() >= lasts / 3 {
@@ -141,12 +143,12 @@ fn storm(lasts: Duration) {
 #[ignore = "extended: a long run under load"]
 fn a_storm_of_faults_fails_no_device() {
     needs!(Ability::Networks);
-    storm(Duration::from_secs(40));
+    storm(if is_full() { DEVICES } else { FEW_DEVICES }, Duration::from_secs(40));
 }
 
 #[test]
 #[ignore = "by hand: five minutes"]
 fn a_storm_fails_no_device_for_five_minutes() {
     needs!(Ability::Networks);
-    storm(Duration::from_secs(300));
+    storm(DEVICES, Duration::from_secs(300));
 }
