@@ -196,8 +196,9 @@ fn records_give_way_to_mail_and_come_back() {
     let place = on_disk(disk.path());
     let cluster = TestCluster::start_on(&Stage { place: &place, ..Stage::loopback() });
     let (mut ledger, own, others) = (Ledger::new(&cluster), cluster.own_ctl(NODE), disk.path().join("others"));
-    // Tracking gives way only above 256 KiB, and compresses better on a fast machine.
-    ledger.send(&cluster, 0..80);
+    // Tracking gives way only above 256 KiB. The subjects alone have more.
+    ledger.has_long_subjects = true;
+    ledger.send(&cluster, 0..30);
     // Another program fills the disk step by step.
     let (file, mut taken) = (fs::File::create(&others).unwrap(), 250 << 20);
     while !own.line("message trace --limit 1").1.contains("deleted to make room for mail") {
@@ -206,7 +207,7 @@ fn records_give_way_to_mail_and_come_back() {
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, taken).unwrap();
         std::thread::sleep(Duration::from_secs(1));
     }
-    ledger.send(&cluster, 80..81);
+    ledger.send(&cluster, 30..31);
     file.set_len(0).unwrap();
     until(START, "the records are back", || {
         json(&own, "message trace --limit 1")["gaps"].as_array()?.is_empty().then_some(())

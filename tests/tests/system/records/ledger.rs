@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
 
+use posthouse_tests::clients::load::digest;
+use posthouse_tests::clients::wire::base64;
 use posthouse_tests::cluster::START;
 use posthouse_tests::servers::scripted_host::ScriptedHost;
 use posthouse_tests::{Ctl, TestCluster, Wire, free_port, until};
@@ -25,6 +27,8 @@ pub(super) struct Ledger {
     /// By subject.
     statuses: BTreeMap<String, String>,
     connections: BTreeMap<String, u64>,
+    /// Whether each subject has 220 more characters, which do not compress.
+    pub(super) has_long_subjects: bool,
 }
 
 pub(super) fn json(ctl: &Ctl, line: &str) -> Value {
@@ -36,6 +40,11 @@ fn by_name<T>(list: &Value, name: &str, value: impl Fn(&Value) -> T) -> BTreeMap
     let found = BTreeMap::from_iter(items.iter().map(|item| (item[name].as_str().unwrap().to_owned(), value(item))));
     assert_eq!(found.len(), items.len(), "a {name} is listed twice");
     found
+}
+
+fn lengthened(subject: &str) -> String {
+    let noise: String = (0..5).map(|part| base64(digest(format!("{subject} {part}").as_bytes()))).collect();
+    format!("{subject}-{noise}")
 }
 
 impl Ledger {
@@ -86,6 +95,7 @@ impl Ledger {
                     let second = if fails { "gone" } else { "b" };
                     wire.expect_to(&format!("RCPT TO:<{second}-{subject}@partner.example>"), "250").unwrap();
                     wire.expect_to("DATA", "354").unwrap();
+                    let subject = if self.has_long_subjects { lengthened(&subject) } else { subject };
                     wire.expect_to(&format!("Subject: {subject}\r\n\r\n."), "250").unwrap();
                     self.statuses.insert(subject, if fails { "partial" } else { "delivered" }.to_owned());
                     [1, is_tls.into(), 2, 2 - u64::from(fails), fails.into(), 0]
