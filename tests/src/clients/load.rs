@@ -287,10 +287,16 @@ pub fn message(id: &str, bytes: usize) -> Vec<u8> {
          Date: Wed, 25 Nov 2026 12:00:00 +0000\r\nMessage-ID: <{id}@device.example>\r\nSubject: {id}\r\n\r\n"
     )
     .into_bytes();
-    let mut line = 0;
+    // Without optimisation, formatting each line would take longer than sending it.
+    let mut line = format!("{id} 00000000 {}\r\n", "x".repeat(50)).into_bytes();
     while message.len() < bytes {
-        message.extend_from_slice(format!("{id} {line:08} {}\r\n", "x".repeat(50)).as_bytes());
-        line += 1;
+        message.extend_from_slice(&line);
+        let mut digit = id.len() + 8;
+        while line[digit] == b'9' {
+            line[digit] = b'0';
+            digit -= 1;
+        }
+        line[digit] += 1;
     }
     message
 }

@@ -182,6 +182,16 @@ fn converse(shared: &Shared, stream: &TcpStream) -> Result<()> {
 fn mail_data(reader: &mut impl BufRead) -> Result<Vec<u8>> {
     let (mut message, mut line) = (Vec::new(), Vec::new());
     loop {
+        // Lines without a leading dot are taken at once, because a loop over them is slow without optimisation.
+        let buffer = reader.fill_buf()?;
+        if !buffer.starts_with(b".")
+            && let Some(end) = memchr::memmem::find(buffer, b"\n.").or_else(|| memchr::memrchr(b'\n', buffer))
+        {
+            message.extend_from_slice(&buffer[..=end]);
+            reader.consume(end + 1);
+            continue;
+        }
+
         line.clear();
         if reader.read_until(b'\n', &mut line)? == 0 {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
@@ -203,4 +213,15 @@ fn known_by(message: &[u8]) -> (String, Digest) {
     // A report quotes the header of its message, and is no arrival of it.
     let is_report = memchr::memmem::find(&message[..start], b"report-type=delivery-status").is_some();
     (if is_report { format!("report of {id}") } else { id }, digest(own))
+}
+
+#[test]
+fn mail_data_is_the_same_in_buffers_of_any_size() {
+    let sent = b"..first\r\none.\r\ntwo\r\n..\r\n\r\n...last\r\n.\r\nQUIT\r\n";
+    for capacity in 1..=sent.len() {
+        let mut reader = BufReader::with_capacity(capacity, &sent[..]);
+        assert_eq!(mail_data(&mut reader).unwrap(), b".first\r\none.\r\ntwo\r\n.\r\n\r\n..last\r\n");
+        assert_eq!(reader.lines().next().unwrap().unwrap(), "QUIT");
+        assert!(mail_data(&mut BufReader::with_capacity(capacity, &sent[..20])).is_err());
+    }
 }
