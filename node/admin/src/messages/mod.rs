@@ -4,6 +4,7 @@ pub(super) mod learned;
 pub(super) mod quarantine;
 pub(super) mod queue;
 pub(super) mod queue_export;
+pub(super) mod queue_filter;
 pub(super) mod queue_rules;
 pub(super) mod queue_view;
 pub(super) mod quorum_wait;

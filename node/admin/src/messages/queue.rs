@@ -10,21 +10,20 @@ use futures_util::future::OptionFuture;
 use posthouse_core::queue::{
     MessageState, QueueError, QueueFilter, QueueHandle, QueueList, QueueSpan, QueuedMessage, Run,
 };
-use posthouse_policy::advice::command;
-use posthouse_policy::connector::RemoteIpRange;
 use posthouse_policy::route::SmartHost;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::queue::add_holds;
 use posthouse_proto::rpc::{self, Payload, Rpc};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
-use posthouse_storage::spool::{MessageId, TrackingStatus};
+use posthouse_storage::spool::MessageId;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::queue_filter::filter;
 use super::quorum_wait;
 use crate::context::Context;
-use crate::input::{ago, domain, ids, limit, message_addresses, needs_new_nodes};
+use crate::input::{limit, needs_new_nodes};
 use crate::peers::{ask_queues, includes_us, unknown_node};
 use crate::problem::{internal, problem, reject, status};
 use crate::rights::{Actor, Right};
@@ -96,65 +95,6 @@ pub(crate) fn own<T>(
         }
         Err(error) => Err(internal("the queue cannot be read", error)),
     }
-}
-
-pub(crate) fn filter(request: &v1::QueueRequest) -> Result<QueueFilter, Status> {
-    let some = |text: &String| (!text.is_empty()).then(|| text.clone());
-    let (state, status) = match (MessageState::parse(&request.state), TrackingStatus::parse(&request.state)) {
-        (state @ Some(_), _) => (state, None),
-        (_, status @ Some(TrackingStatus::Queued | TrackingStatus::Deferred)) => (None, status),
-        (_, status @ Some(TrackingStatus::Failed | TrackingStatus::Partial)) => (Some(MessageState::Kept), status),
-        (_, Some(status)) => {
-            let (what, fix) = (
-                format!("{} messages are not in the queue", status.as_str()),
-                command!("posthousectl message trace --status", status.as_str()),
-            );
-            return Err(self::status(problem(
-                Exit::Invalid,
-                "PH-QUEUE-003",
-                what,
-                "only tracking has them",
-                &fix.to_string(),
-            )));
-        }
-        _ if request.state == MessageState::Kept.as_str() => (Some(MessageState::Kept), None),
-        _ if request.state.is_empty() => (None, None),
-        _ => {
-            return Err(reject(
-                "PH-QUEUE-003",
-                "the state is not valid",
-                format!("\"{}\" is not ready, retry, active, held, queued, deferred or kept", request.state),
-            ));
-        }
-    };
-    let (sender, recipient) = message_addresses(&request.sender, &request.recipient)?;
-    let client = match some(&request.client_ip) {
-        None => None,
-        Some(text) => Some(
-            text.parse::<RemoteIpRange>()
-                .map_err(|error| reject("PH-QUEUE-007", format!("\"{text}\" is not an address or a range"), error))?,
-        ),
-    };
-    Ok(QueueFilter {
-        ids: ids(&request.ids)?,
-        domain: domain(&request.domain)?,
-        sender,
-        recipient,
-        ignores_aliases: request.with_aliases == Some(false),
-        status,
-        message_id: some(&request.message_id),
-        session_id: some(&request.session_id),
-        subject: some(&request.subject),
-        connector: some(&request.connector),
-        client,
-        credential: some(&request.credential),
-        accepted_before_ms: request.older_than_secs.map(ago),
-        accepted_since_ms: request.younger_than_secs.map(ago),
-        error: some(&request.error),
-        before: None,
-        state,
-        all: request.all || !request.node.is_empty(),
-    })
 }
 
 /// Refuses a filter that the caller may not use, or that a member may not know.

@@ -10,6 +10,7 @@ use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
 
+use super::queue_filter;
 use crate::context::Context;
 use crate::problem::reject;
 use crate::rights::Actor;
@@ -78,7 +79,7 @@ fn filter(asked: &v1::QueueRequest) -> Result<RuleFilter, Status> {
     }
     let some = |text: &String| (!text.is_empty()).then(|| text.clone());
     // The other fields are parsed as in the other queue commands.
-    let known = super::queue::filter(&v1::QueueRequest { sender: String::new(), ..asked.clone() })?;
+    let known = queue_filter::filter(&v1::QueueRequest { sender: String::new(), ..asked.clone() })?;
     let sender = match some(&asked.sender) {
         None => None,
         Some(text) => {

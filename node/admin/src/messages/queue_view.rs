@@ -11,7 +11,8 @@ use posthouse_smtp::mail::ReversePath;
 use posthouse_storage::spool::{RecipientState, Redirect};
 use tonic::Status;
 
-use super::queue::{ask_all, filter, message_out, more, own, stretch};
+use super::queue::{ask_all, message_out, more, own, stretch};
+use super::queue_filter::filter;
 use crate::context::Context;
 use crate::input::ids;
 use crate::peers::{ask, unknown_node};
