@@ -59,6 +59,14 @@ const IMPORTS: &[(&str, Layers)] = &[
     ("node/smtp/src", &[("mail", &[]), ("proxy_protocol", &[]), ("smtp", &["mail"])]),
 ];
 
+/// The layers of `node/admin`, the lowest first. A module may import from its own layer and from lower layers.
+const ADMIN_LAYERS: [&[&str]; 4] = [
+    &["context", "convert", "input", "peers", "problem", "rights", "risk_words", "trial", "words", "write"],
+    &["alerts", "cluster", "config", "console", "messages", "quotas", "records", "setup"],
+    &["status", "verdict"],
+    &["http", "service"],
+];
+
 /// Libraries that only one module of `node/core/src` may use.
 const OWNS: &[(&str, &str)] = &[("openraft::", "raft"), ("rocksdb::", "raft")];
 
@@ -100,12 +108,26 @@ fn modules_import_what_the_table_lists() {
 }
 
 #[test]
-fn no_subject_imports_the_verdict() {
+fn admin_imports_only_from_lower_layers() {
+    let layer = |module: &Module| {
+        // The root of the crate exports from all layers.
+        let Some(top) = module.first() else { return ADMIN_LAYERS.len() };
+        let found = ADMIN_LAYERS.iter().position(|names| names.contains(&top.as_str()));
+        found.unwrap_or_else(|| panic!("give {top} its place in ADMIN_LAYERS"))
+    };
+    let mut wrong = Vec::new();
+    for (module, imported) in imports(&sources("node/admin/src")) {
+        let own = layer(&module);
+        let higher = imported.iter().filter(|other| layer(other) > own);
+        wrong.extend(higher.map(|other| format!("{} imports crate::{}", module.join("::"), other.join("::"))));
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn admin_imports_in_no_circle() {
     let imports = imports(&sources("node/admin/src"));
-    let is_verdict = |module: &Module| module.first().is_some_and(|top| top == "verdict");
-    let users = imports.iter().filter(|(module, imported)| !is_verdict(module) && imported.iter().any(is_verdict));
-    let users: Vec<String> = users.map(|(module, _)| module.join("::")).filter(|name| !name.is_empty()).collect();
-    assert_eq!(users, ["service"]);
+    assert_eq!((circle(&imports), circle(&between_siblings(&imports))), (None, None));
 }
 
 #[test]
