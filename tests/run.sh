@@ -169,7 +169,7 @@ quick() {
     shellcheck --external-sources --severity=warning .ci/run deploy/*.sh deploy/*/*.sh tests/*.sh tests/*/*.sh
     "$tools/venv/bin/ruff" check --quiet --config tests/ruff.toml tests deploy docs/site
     "$tools/venv/bin/mypy" --strict --ignore-missing-imports --no-error-summary --cache-dir "$tools/mypy" \
-        tests/content deploy/*.py docs/site
+        tests/content tests/mistakes deploy/*.py docs/site
     NODE_PATH=$tools/node_modules "$tools/node_modules/.bin/eslint" --config tests/browser/eslint.cjs \
         node/console/assets tests/browser tests/content
     "$tools/node_modules/.bin/tsc" --noEmit --allowJs --checkJs --strict --target es2022 \
