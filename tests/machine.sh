@@ -13,12 +13,14 @@ packages+=,openssh-server,python3,python3-apt,xz-utils
 # Not installed: apt finds them, and what they depend on, in /srv/debian.
 offered='stunnel4 exim4-daemon-light postfix nginx libnginx-mod-mail libnginx-mod-stream'
 release=$(. /etc/os-release && echo "$VERSION_CODENAME")
+# Ubuntu has stunnel4 in universe.
+components=$(. /etc/os-release && if [ "$ID" = ubuntu ]; then echo main,universe; else echo main; fi)
 make_machine() {
     local mirror download
     mirror=$(apt-get indextargets --format '$(RELEASE) $(REPO_URI)' 'Created-By: Packages' |
         awk -v release="$release" '$1 == release { print $2; exit }')
     download='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get -qq install --download-only -o Dir::Cache::archives="$1/srv/debian"'
-    mmdebstrap --quiet --variant=minbase --include="$packages" \
+    mmdebstrap --quiet --variant=minbase --components="$components" --include="$packages" \
         --customize-hook='chroot "$1" useradd --create-home --shell /bin/bash admin' \
         --customize-hook='echo "admin ALL=(ALL) NOPASSWD: ALL" >"$1/etc/sudoers.d/admin"' \
         --customize-hook='mkdir -p "$1/srv/debian/partial"' \

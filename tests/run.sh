@@ -184,7 +184,7 @@ check_licences() {
     export PATH="$PATH:$CARGO_TARGET_DIR/cargo-deny/bin"
     if ! cargo deny --version >/dev/null 2>&1; then
         CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off \
-            cargo install --locked --quiet --root "$CARGO_TARGET_DIR/cargo-deny" cargo-deny
+            cargo install --locked --quiet --root "$CARGO_TARGET_DIR/cargo-deny" cargo-deny@0.22.3
     fi
     # It reads the licences of every platform's crates, of which building needed only ours.
     cargo fetch --locked --quiet
