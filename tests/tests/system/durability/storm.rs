@@ -139,6 +139,7 @@ fn storm(devices: usize, lasts: Duration) {
     assert!(rate >= least_load(), "only {rate:.0} messages a second: the run is void");
 }
 
+/// With `POSTHOUSE_TEST_FULL=1` 30 devices instead of 12.
 #[test]
 #[ignore = "extended: a long run under load"]
 fn a_storm_of_faults_fails_no_device() {
