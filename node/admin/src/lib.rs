@@ -5,16 +5,12 @@
 //! writing; the subjects; the status and the verdict, which read the subjects; the service.
 #![forbid(unsafe_code)]
 
-#[cfg(test)]
-mod access_tests;
 mod alerts;
 mod cluster;
 mod config;
 pub mod console;
 mod context;
 mod convert;
-#[cfg(test)]
-mod dry_run_tests;
 pub mod http;
 mod input;
 mod messages;
@@ -24,11 +20,11 @@ mod quotas;
 mod records;
 mod rights;
 mod risk_words;
-#[cfg(test)]
-mod role_tests;
 mod service;
 mod setup;
 mod status;
+#[cfg(test)]
+mod tests;
 mod trial;
 mod verdict;
 mod words;

@@ -9,7 +9,7 @@ use posthouse_storage::journal::{DAY_MS, Entry, Head, Kind};
 use posthouse_storage::sums::{Count, Counts};
 use serde_json::json;
 
-use crate::access_tests::{Member, grpc};
+use crate::tests::access::{Member, grpc};
 
 const SOON: Duration = Duration::from_secs(30);
 

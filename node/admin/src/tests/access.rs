@@ -89,7 +89,7 @@ fn answer<T>(answered: Result<T, Status>) -> Answer {
 }
 
 /// Makes a call by gRPC, with request and reply as in the JSON API. Other calls get an empty request.
-pub(super) async fn grpc(channel: &Channel, name: &str, body: &Value) -> Result<Value, Status> {
+pub(crate) async fn grpc(channel: &Channel, name: &str, body: &Value) -> Result<Value, Status> {
     let call = JsonCall::find(name);
     let message = call.map(|call| (call.request)(body.to_string().as_bytes()).unwrap()).unwrap_or_default();
     let frame = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), &message].concat();
@@ -161,11 +161,11 @@ fn shown(made: IssuedKey, ca_pem: &str) -> Identity {
 }
 
 /// The only member of a cluster, with the cluster's authority.
-pub(super) struct Member {
+pub(crate) struct Member {
     authority: Authority,
     ca_key: Vec<u8>,
     address: String,
-    pub(super) context: Arc<Context>,
+    pub(crate) context: Arc<Context>,
     service: AdminService,
 }
 
@@ -178,7 +178,7 @@ impl Member {
         AdminClient::new(AdminServer::new(self.service.clone())).with_head(head)
     }
 
-    pub(super) async fn start(dir: &Path) -> Self {
+    pub(crate) async fn start(dir: &Path) -> Self {
         let now = OffsetDateTime::now_utc();
         let (authority, ca_key) = Authority::create("test", CLUSTER, now).unwrap();
         let own = shown(authority.issue_identity(IdentityRole::Node, "n1", now).unwrap(), authority.ca_pem());
@@ -328,13 +328,13 @@ impl Member {
         Dialer::new(&shown(made, self.authority.ca_pem())).unwrap().channel(&self.address, "n1")
     }
 
-    pub(super) async fn change(&self, change: Change) {
+    pub(crate) async fn change(&self, change: Change) {
         let committed = self.context.raft.propose(command(change)).await.unwrap();
         assert!(matches!(committed.outcome, Outcome::Applied { changed: true, .. }), "{committed:?}");
     }
 
     /// Adds an administrator with this certificate and token. Returns their channel.
-    pub(super) async fn admit(&self, name: &str, role: AdministratorRole, disabled: bool, token: &str) -> Channel {
+    pub(crate) async fn admit(&self, name: &str, role: AdministratorRole, disabled: bool, token: &str) -> Channel {
         let issued = self.authority.issue_identity(IdentityRole::Admin, name, OffsetDateTime::now_utc()).unwrap();
         let administrator = Administrator {
             name: name.to_owned(),
@@ -357,7 +357,7 @@ impl Member {
     }
 
     /// Accepts a message as a session does. Returns its id.
-    pub(super) async fn take(&self, message: &[u8]) -> String {
+    pub(crate) async fn take(&self, message: &[u8]) -> String {
         let mut append = self.context.spool.begin();
         let id = append.id().to_string();
         append.write(message.to_vec()).await.unwrap();
@@ -386,12 +386,12 @@ impl Member {
     }
 
     /// Accepts a message that is delivered to all recipients and stored afterwards. Returns its id.
-    pub(super) async fn keep(&self) -> String {
+    pub(crate) async fn keep(&self) -> String {
         self.keep_with(RecipientState::Delivered).await
     }
 
     /// The same for a message that ends so for its second recipient.
-    pub(super) async fn keep_with(&self, second: RecipientState) -> String {
+    pub(crate) async fn keep_with(&self, second: RecipientState) -> String {
         self.context.spool.tracking().set_retention(RetentionLimits { age: Duration::from_secs(3600), bytes: 1 << 30 });
         let id = self.take(b"Subject: x\r\n\r\n").await;
         let outcomes = [0, 1].map(|index| RecipientOutcome {
@@ -410,7 +410,7 @@ impl Member {
         id
     }
 
-    pub(super) async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.context.queue.stop_new_attempts(SOON).await;
         self.context.raft.shutdown().await;
         self.context.scope.end();

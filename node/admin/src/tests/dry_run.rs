@@ -9,8 +9,8 @@ use posthouse_storage::spool::RecipientState;
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 
-use super::access_tests::{Member, grpc};
-use super::carried;
+use super::access::{Member, grpc};
+use crate::carried;
 
 /// Tries a change twice, and then makes it. Returns the answer, which is the same each time.
 async fn tried_and_made(admin: &Channel, name: &str, mut body: Value) -> Value {

@@ -26,8 +26,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Channel;
 
-use super::access_tests::{Member, grpc};
-use super::carried;
+use super::access::{Member, grpc};
+use crate::carried;
 
 /// The lowest role for each call with an empty request.
 #[rustfmt::skip]
@@ -112,7 +112,7 @@ impl Site {
             let sha256 = sha256_hex(format!("PHS1-{name}").as_bytes());
             member.change(Change::PutSignIn(NewSignIn { sha256, sign_in, spends: None, password_phc: None })).await;
         }
-        let console = super::new_console(&member.context, Counts::new(), Arc::new(outbound(None)));
+        let console = crate::new_console(&member.context, Counts::new(), Arc::new(outbound(None)));
         Self { member, console, channels }
     }
 
@@ -377,7 +377,7 @@ async fn the_review_of_a_release_offers_to_cancel_the_rule() {
     let rule = json!({"filter": {"domain": "p.example"}, "action": "hold", "lasts_secs": 3600});
     let rule = site.make(Operator, "AddQueueRule", rule).await;
     site.member.take(b"Subject: x\r\n\r\n").await;
-    super::dry_run_tests::until(|| site.member.context.queue.held() == 1).await;
+    super::dry_run::until(|| site.member.context.queue.held() == 1).await;
     for (step, count) in [("review", "This concerns 0 messages"), ("apply", "0 messages released")] {
         let form = format!("step={step}&verb=release&domain=p.example");
         let (_, page) = site.page(Operator, "POST /change/queue", &form).await;

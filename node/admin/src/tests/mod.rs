@@ -1,0 +1,5 @@
+//! Tests of the whole service, on a member in this process.
+
+pub(crate) mod access;
+mod dry_run;
+mod roles;
