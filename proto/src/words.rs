@@ -186,6 +186,104 @@ words! {
         Purged = "purged",
         Exported = "exported",
     }
+
+    /// What a process is.
+    ProcessKind in LocalStatusReply.kind {
+        Node = "node",
+        Front = "front",
+    }
+
+    /// What a member is in Raft now.
+    RaftRole in Member.role {
+        Leader = "leader",
+        Follower = "follower",
+        Learner = "learner",
+    }
+
+    /// What a machine becomes when it joins.
+    MachineRole in CreateJoinTokenRequest.role, JoinToken.role, JoinClusterReply.role {
+        Voter = "voter",
+        Learner = "learner",
+        Front = "front",
+    }
+
+    /// What a person or a token may do. `Certificate`: replace one certificate.
+    AccessRole in Administrator.role, PutAdministratorRequest.role, PutAdministratorReply.role {
+        Viewer = "viewer",
+        Helpdesk = "helpdesk",
+        Operator = "operator",
+        Admin = "admin",
+        Certificate = "certificate",
+    }
+
+    /// What a certificate or a secret with an end is for.
+    CertificateKind in CertificateExpiry.kind {
+        Server = "server",
+        Node = "node",
+        Front = "front",
+        Admin = "admin",
+        Ca = "ca",
+        Route = "route",
+    }
+
+    /// Where the test of a route failed.
+    TestStage in TestResult.failed_at {
+        Token = "token",
+        Connection = "connection",
+        Tls = "tls",
+        Login = "login",
+        Recipient = "recipient",
+    }
+
+    /// What was refused.
+    RefusalKind in Refusal.kind {
+        Connection = "connection",
+        Command = "command",
+        Login = "login",
+        Tls = "tls",
+    }
+
+    /// Which devices a list has.
+    DeviceState in ListDevicesRequest.state {
+        Refused = "refused",
+        Silent = "silent",
+        New = "new",
+    }
+
+    /// Why records may be missing.
+    GapCause in RecordGap.cause {
+        Silent = "silent",
+        Stopped = "stopped",
+        Crash = "crash",
+        DiskReplaced = "disk_replaced",
+        Removed = "removed",
+        OlderVersion = "older_version",
+        Fetching = "fetching",
+        Unwritten = "unwritten",
+        Unreadable = "unreadable",
+        Expired = "expired",
+        SizeLimit = "size_limit",
+        DiskFull = "disk_full",
+        RecordsLost = "records_lost",
+    }
+
+    /// How far the delivery to a recipient is.
+    DeliveryState in QueuedRecipient.state {
+        Pending = "pending",
+        Delivered = "delivered",
+        Failed = "failed",
+    }
+
+    /// What a line of a live session shows. `Unheard` and `Heard`: its node does not answer, or answers again.
+    SessionEvent in SessionLine.event {
+        Begins = "+",
+        Ends = "-",
+        Received = "<",
+        Sent = ">",
+        Information = "*",
+        Unheard = "unheard",
+        Heard = "heard",
+    }
 }
 
 impl MessageStatus {

@@ -6,7 +6,7 @@ use posthouse_client::parse::grouped;
 use posthouse_client::status::{copies, front_trouble, node_state, taking_over};
 use posthouse_client::words::ago;
 use posthouse_proto::v1::{self, CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member};
-use posthouse_proto::words::LocalState;
+use posthouse_proto::words::{CertificateKind, LocalState, ProcessKind};
 
 use super::front;
 use super::shared::{local, risks};
@@ -51,7 +51,7 @@ pub(crate) async fn run(args: StatusArgs, console: &Console) -> Result<Exit, Fai
         // A node of an older version may not have this call; then the cluster's status is enough.
         if let Ok(Ok(reply)) = tokio::time::timeout(timeout, process.local_status(request)).await {
             let reply = reply.into_inner();
-            if reply.kind == "front" || reply.state() != LocalState::Member {
+            if reply.kind() == ProcessKind::Front || reply.state() != LocalState::Member {
                 return local::print_status(console, &reply);
             }
         }
@@ -169,11 +169,11 @@ fn certificates(page: &mut Page, is_wide: bool, all: &[CertificateExpiry]) {
     }
     let mut rows = Rows::new(&["CERTIFICATE OF", "NAME", "EXPIRES"]);
     for one in all {
-        let of = match one.kind.as_str() {
-            "server" => "SMTP",
-            "admin" => "administrator",
-            "ca" => "CA",
-            other => other,
+        let of = match one.kind() {
+            CertificateKind::Server => "SMTP",
+            CertificateKind::Admin => "administrator",
+            CertificateKind::Ca => "CA",
+            _ => &one.kind,
         };
         rows.push([of.to_owned(), one.name.clone(), due(&one.expires_at)]);
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use posthouse_proto::v1::{LetterFilter, ListRefusalsRequest, QueueRule, RecordGap, RuleHold};
+use posthouse_proto::words::GapCause;
 use posthouse_smtp::mail::decoded_words;
 use posthouse_smtp::smtp::client::FailedAttempt;
 
@@ -26,15 +27,15 @@ pub fn gaps_in_words(gaps: &[RecordGap], time: impl Fn(&str) -> String) -> Vec<S
             (from, to) if time(from) == time(to) => format!(" of some seconds at {}", time(from)),
             (from, to) => format!(" from {} to {}", time(from), time(to)),
         };
-        let cause = match cause.as_str() {
-            "silent" => "it does not answer",
-            "fetching" => "the node that answers has not fetched them yet",
-            "unwritten" => "it could not store them",
-            "unreadable" => "it cannot read its database; ask another node",
-            "expired" => "deleted because of their age",
-            "size_limit" => "deleted at their size limit",
-            "disk_full" => "deleted to make room for mail",
-            other => &other.replace('_', " "),
+        let cause = match GapCause::of(cause) {
+            GapCause::Silent => "it does not answer",
+            GapCause::Fetching => "the node that answers has not fetched them yet",
+            GapCause::Unwritten => "it could not store them",
+            GapCause::Unreadable => "it cannot read its database; ask another node",
+            GapCause::Expired => "deleted because of their age",
+            GapCause::SizeLimit => "deleted at their size limit",
+            GapCause::DiskFull => "deleted to make room for mail",
+            _ => &cause.replace('_', " "),
         };
         words.push(format!(
             "{}: records{period} may be missing ({cause})",
@@ -50,7 +51,7 @@ pub fn gaps_in_words(gaps: &[RecordGap], time: impl Fn(&str) -> String) -> Vec<S
 
 /// Whether another node has what this gap lacks, so that there is no reason to accept the gap.
 pub fn is_local_gap(gap: &RecordGap) -> bool {
-    matches!(gap.cause.as_str(), "unreadable" | "fetching")
+    matches!(gap.cause(), GapCause::Unreadable | GapCause::Fetching)
 }
 
 /// The refusals that a search for messages should find too. `None` if it names no client, session or address, or

@@ -8,6 +8,7 @@ use maud::Markup;
 use posthouse_policy::state::{AdministratorRole, Task};
 use posthouse_proto::rpc::{self, AdminClient, Payload, Rpc};
 use posthouse_proto::v1;
+use posthouse_proto::words::DeviceState;
 
 use crate::basics::Basics;
 use crate::caller::Caller;
@@ -191,7 +192,7 @@ impl Visit {
 
     /// The first refused devices, and the totals of all devices.
     pub(crate) async fn refused_devices(&self) -> Result<Arc<v1::ListDevicesReply>, Failure> {
-        let request = v1::ListDevicesRequest { state: "refused".to_owned(), limit: ROWS, ..Default::default() };
+        let request = v1::ListDevicesRequest { state: DeviceState::Refused.into(), limit: ROWS, ..Default::default() };
         self.console.shared.refused_devices.get(self.visitor.revision, self.ask(rpc::ListDevices, &request)).await
     }
 

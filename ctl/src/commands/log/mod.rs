@@ -10,6 +10,7 @@ use posthouse_client::parse;
 use posthouse_policy::advice::command;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{Connector, LogSessionRequest, ReadSessionsRequest, SessionLine};
+use posthouse_proto::words::SessionEvent;
 
 use super::shared::messages::note_period;
 use super::shared::nodes::complete;
@@ -258,7 +259,7 @@ impl OnlyOne {
 
     /// Whether `line` was the last one to show.
     fn is_over(&self, line: &SessionLine) -> bool {
-        self.wanted && line.event == "-"
+        self.wanted && line.event() == SessionEvent::Ends
     }
 }
 
@@ -270,17 +271,17 @@ fn note(line: &SessionLine) -> Option<String> {
             line.lost, line.node
         ));
     }
-    match line.event.as_str() {
-        "unheard" => Some(format!("! {} does not answer; its sessions are not shown", line.node)),
-        "heard" => Some(format!("{} answers again", line.node)),
+    match line.event() {
+        SessionEvent::Unheard => Some(format!("! {} does not answer; its sessions are not shown", line.node)),
+        SessionEvent::Heard => Some(format!("{} answers again", line.node)),
         _ => None,
     }
 }
 
 fn text(line: &SessionLine, terse: bool) -> String {
     let SessionLine { time, node, connector, session_id, remote, event, data, context, .. } = line;
-    let words = match event.as_str() {
-        "+" => format!("{remote} {connector} at {node}, session {session_id}"),
+    let words = match line.event() {
+        SessionEvent::Begins => format!("{remote} {connector} at {node}, session {session_id}"),
         _ => [data.as_str(), context.as_str()]
             .into_iter()
             .filter(|word| !word.is_empty())

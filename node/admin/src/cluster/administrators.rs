@@ -6,7 +6,7 @@ use posthouse_core::config::is_name;
 use posthouse_core::pki::{IdentityRole, chain_public_key, random, sha256_hex};
 use posthouse_policy::state::{Administrator, AdministratorRole, Change, ClusterState, SignInKind, Versioned};
 use posthouse_proto::problem::code;
-use posthouse_proto::words::AccessState;
+use posthouse_proto::words::{AccessRole, AccessState};
 use posthouse_proto::{TOKEN_PREFIX, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use time::OffsetDateTime;
@@ -63,7 +63,8 @@ pub(crate) async fn put(
         }
         administrator.certificate.clone_from(&request.certificate);
     }
-    let has_role = !request.role.is_empty() && (request.certificate.is_empty() || request.role != "certificate");
+    let has_role =
+        !request.role.is_empty() && (request.certificate.is_empty() || request.role() != AccessRole::Certificate);
     if !administrator.certificate.is_empty() && (has_role || request.new_certificate) {
         let cause = format!(
             "{} may only replace certificate {}; create another token",

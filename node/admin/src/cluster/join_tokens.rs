@@ -5,6 +5,7 @@ use posthouse_policy::advice::command;
 use posthouse_policy::state::{Change, JoinRole, JoinToken};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_proto::words::MachineRole;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
 
@@ -25,12 +26,13 @@ pub(crate) async fn create_join_token(
     actor: &Actor,
     request: v1::CreateJoinTokenRequest,
 ) -> Result<v1::CreateJoinTokenReply, Status> {
-    let role = match request.role.as_str() {
-        "" | "voter" => JoinRole::Voter,
-        "learner" => JoinRole::Learner,
-        "front" => JoinRole::Front,
-        other => {
-            let cause = format!("\"{other}\" is not voter, learner or front");
+    let role = match request.role() {
+        _ if request.role.is_empty() => JoinRole::Voter,
+        MachineRole::Voter => JoinRole::Voter,
+        MachineRole::Learner => JoinRole::Learner,
+        MachineRole::Front => JoinRole::Front,
+        MachineRole::Other => {
+            let cause = format!("\"{}\" is not voter, learner or front", request.role);
             return Err(reject(code::JOIN_TOKEN_INVALID, "the role is not valid", cause));
         }
     };

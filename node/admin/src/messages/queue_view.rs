@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use posthouse_core::queue::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShownMessage};
 use posthouse_policy::route::{QueueAction, QueueRule};
+use posthouse_proto::words::DeliveryState;
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::rfc3339;
 use posthouse_smtp::mail::ReversePath;
@@ -113,14 +114,14 @@ fn shown_out(shown: ShownMessage, rule: Option<&QueueRule>) -> v1::QueueShowRepl
     let ShownMessage { listed, record, header } = shown;
     let recipients = record.recipients.iter().map(|recipient| {
         let (state, waits) = match recipient.state {
-            RecipientState::Pending => ("pending", true),
-            RecipientState::Delivered => ("delivered", false),
-            RecipientState::Failed => ("failed", false),
+            RecipientState::Pending => (DeliveryState::Pending, true),
+            RecipientState::Delivered => (DeliveryState::Delivered, false),
+            RecipientState::Failed => (DeliveryState::Failed, false),
         };
         let next = recipient.next_attempt_ms.max(record.received_at_ms);
         v1::QueuedRecipient {
             address: recipient.path.to_string(),
-            state: state.to_owned(),
+            state: state.into(),
             attempts: recipient.attempts,
             next_attempt_at: if waits { rfc3339(next) } else { String::new() },
             last_reply: recipient.last_reply.clone(),

@@ -11,6 +11,7 @@ use posthouse_core::records::devices::{DAYS, Device};
 use posthouse_policy::connector::{OverQuota, RemoteIpRange, SMTP_PORT};
 use posthouse_policy::limits::QuotaAccount;
 use posthouse_policy::state::StateView;
+use posthouse_proto::words::{Decision, DeviceState};
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
@@ -36,7 +37,7 @@ pub(crate) async fn list(
     request: v1::ListDevicesRequest,
 ) -> Result<v1::ListDevicesReply, Status> {
     let range = source(&request.client_ip)?;
-    if !matches!(request.state.as_str(), "" | "refused" | "silent" | "new") {
+    if !request.state.is_empty() && request.state() == DeviceState::Other {
         let cause = format!("\"{}\" is not refused, silent or new", request.state);
         return Err(reject("PH-DEVICE-001", "the state is not valid", cause));
     }
@@ -49,9 +50,9 @@ pub(crate) async fn list(
     // Whether a device is new depends on all the time before.
     let since = [&filter.seen_since, &filter.silent_since].into_iter().filter(|_| filter.new_since.is_empty());
     let since_ms = since.filter_map(|since| since.parse().ok()).min().map(jiff::Timestamp::as_millisecond);
-    let days = match request.state.as_str() {
-        "refused" => 1,
-        "silent" => DAYS as i64,
+    let days = match request.state() {
+        DeviceState::Refused => 1,
+        DeviceState::Silent => DAYS as i64,
         _ => Retention::DEVICE_MS / DAY_MS,
     };
     let found = read(
@@ -265,7 +266,7 @@ fn is_allowed_now(context: &Context, view: &StateView, device: &v1::Device) -> O
         return Some(false);
     }
     let request = attempt(&device.address, Some(refusal));
-    Some(explain_ip(view, &request, None, &context.quotas, &|_, _, _| None).ok()?.verdict == "accept")
+    Some(explain_ip(view, &request, None, &context.quotas, &|_, _, _| None).ok()?.verdict() == Decision::Accept)
 }
 
 /// Whether a device has paused for twice its longest pause, and at least two days. After four weeks it counts as gone.
@@ -289,11 +290,11 @@ fn page(
 ) -> v1::ListDevicesReply {
     let totals = totals(&devices, now.day);
     devices.retain(|device| filter.matches(device, now));
-    devices.retain(|device| match request.state.as_str() {
-        "refused" => device.is_refused,
-        "silent" => device.is_silent,
-        "new" => device.is_new,
-        _ => true,
+    devices.retain(|device| match request.state() {
+        DeviceState::Refused => device.is_refused,
+        DeviceState::Silent => device.is_silent,
+        DeviceState::New => device.is_new,
+        DeviceState::Other => true,
     });
     let text = request.text.trim().to_lowercase();
     if !text.is_empty() {

@@ -10,6 +10,7 @@ use posthouse_core::records::protocol_log::{LiveLine, LiveListener, Sessions, se
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::rpc::{self, AdminClient, Replies};
 use posthouse_proto::v1;
+use posthouse_proto::words::SessionEvent;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
 use tonic::Status;
@@ -212,8 +213,8 @@ impl There {
         if std::mem::replace(&mut self.is_away, is_away) == is_away {
             return None;
         }
-        let word = if is_away { "unheard" } else { "heard" };
+        let word = if is_away { SessionEvent::Unheard } else { SessionEvent::Heard };
         let (node, time) = (self.name.clone(), rfc3339(now_ms()));
-        Some(v1::SessionLine { node, time, event: word.to_owned(), ..Default::default() })
+        Some(v1::SessionLine { node, time, event: word.into(), ..Default::default() })
     }
 }

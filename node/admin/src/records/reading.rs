@@ -14,6 +14,7 @@ use posthouse_storage::journal::{Gap, GapCause, JournalError, JournalStore, Kind
 use crate::context::Context;
 use crate::context::silent_nodes::patience;
 use crate::peers::ask_some;
+use crate::words;
 
 /// Gaps up to this length in all do not stop the removal of unused ranges.
 const TOLERATED_MS: i64 = 60_000;
@@ -127,6 +128,6 @@ pub(super) fn gap_out(Gap { node, from_ms, to_ms, cause }: Gap, created_ms: i64)
         node,
         from: if from_ms > created_ms { rfc3339(from_ms) } else { String::new() },
         to: if to_ms < i64::MAX { rfc3339(to_ms) } else { String::new() },
-        cause: serde_json::json!(cause).as_str().unwrap_or_default().to_owned(),
+        cause: words::gap_cause(cause).into(),
     }
 }

@@ -12,6 +12,7 @@ use super::page::Page;
 use super::reading::Reading;
 use crate::context::Context;
 use crate::input::{addresses, limit, source};
+use crate::words;
 
 /// The newest refusals of all nodes that match, newest first.
 pub(crate) async fn list(
@@ -66,7 +67,7 @@ pub(super) fn refusal_out(node: &str, refusal: Refusal) -> v1::Refusal {
     v1::Refusal {
         time: rfc3339(refusal.at_ms),
         node: node.to_owned(),
-        kind: refusal.kind.as_str().to_owned(),
+        kind: words::refusal_kind(refusal.kind).into(),
         client_ip: refusal.source.to_string(),
         session_id: refusal.session_id,
         port: refusal.port.into(),

@@ -11,6 +11,7 @@ use posthouse_outbound::ConnectStage;
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::route::{MessageFacts, OAuthGrant, SendConnector, SmartHost};
 use posthouse_policy::state::{ClusterState, Member};
+use posthouse_proto::words::TestStage;
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::hosts::host_and_port;
 use posthouse_smtp::mail::{Domain, Mailbox, ReversePath};
@@ -23,6 +24,7 @@ use crate::context::Context;
 use crate::peers;
 use crate::problem::{internal, reject};
 use crate::risk_words::dane_is_off;
+use crate::words;
 
 /// The longest test of a route. A next hop has five minutes for its greeting.
 const PATIENCE_MAX: Duration = Duration::from_secs(600);
@@ -137,7 +139,7 @@ async fn on_each_in_turn(context: &Context, request: &v1::TestRouteRequest, unti
     for member in peers::others(context) {
         let (name, answer) = on_other_node(context, member, request, until).await;
         let mut results = answer.iter().flat_map(|reply| &reply.results);
-        let is_refused = results.any(|result| result.failed_at == ConnectStage::Login.as_str());
+        let is_refused = results.any(|result| result.failed_at() == TestStage::Login);
         answers.push((name, answer));
         if is_refused {
             break;
@@ -177,7 +179,7 @@ pub(super) fn result(context: &Context, route: &SendConnector, domain: &Domain, 
         server: if route.mx { format!("the mail servers of {domain}") } else { destination(route) },
         ok: tested.deliverable,
         detail: if tested.deliverable { &tested.connected } else { &tested.cause }.clone(),
-        failed_at: tested.failed_at.map_or("", ConnectStage::as_str).to_owned(),
+        failed_at: tested.failed_at.map_or(TestStage::Other, words::test_stage).into(),
     }
 }
 
@@ -214,7 +216,7 @@ pub(super) fn nodes_to_allow(
     route: &SendConnector,
     results: &[v1::TestResult],
 ) -> Option<Warning> {
-    let refused = results.iter().filter(|result| result.failed_at == ConnectStage::Recipient.as_str());
+    let refused = results.iter().filter(|result| result.failed_at() == TestStage::Recipient);
     let members = refused.filter_map(|result| state.member_named(&result.node));
     let mut addresses: Vec<String> =
         members.filter_map(|member| Some(host_and_port(&member.rpc_address)?.0.to_owned())).collect();

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use posthouse_core::queue::TestDepth;
-use posthouse_outbound::ConnectStage;
 use posthouse_policy::route::{AddressSpace, OAuthGrant, SendConnector};
 use posthouse_policy::state::{Objects, SecretName};
+use posthouse_proto::words::TestStage;
 use posthouse_proto::{rpc, v1};
 use posthouse_smtp::mail::Domain;
 use serde_json::json;
@@ -62,7 +62,7 @@ pub(crate) async fn test(
 
 async fn add_other_nodes(context: &Context, request: v1::TestChangeRequest, reply: &mut v1::TestReply) {
     let (members, request) = (peers::others(context), &v1::TestChangeRequest { this_node_only: true, ..request });
-    if !members.is_empty() && reply.results.iter().any(|one| one.failed_at == ConnectStage::Login.as_str()) {
+    if !members.is_empty() && reply.results.iter().any(|one| one.failed_at() == TestStage::Login) {
         return reply.warnings.push(LOGIN_NOT_REPEATED.to_owned());
     }
     let test =

@@ -3,6 +3,7 @@
 use posthouse_policy::advice::{Warning, WarningKind};
 use posthouse_policy::state::{Member, MemberRole, MemberState, StateView};
 use posthouse_proto::v1;
+use posthouse_proto::words::RaftRole;
 use posthouse_runtime::clock::now_ms;
 
 use super::warnings::add_to;
@@ -53,9 +54,9 @@ pub(crate) async fn survey(
         let is_leader = raft.leader == Some(member.id) && answer.is_some();
         let voter = raft.voters.contains(&member.id);
         let role = match (is_leader, voter) {
-            (true, _) => "leader",
-            (false, true) => "follower",
-            (false, false) => "learner",
+            (true, _) => RaftRole::Leader,
+            (false, true) => RaftRole::Follower,
+            (false, false) => RaftRole::Learner,
         };
         let answered = answer.clone().unwrap_or_default();
         let warning = |text| Warning::new(WarningKind::Node, text).about("node", &member.name);
@@ -75,7 +76,7 @@ pub(crate) async fn survey(
         out.push(v1::Member {
             name: member.name.clone(),
             id: member.id,
-            role: role.to_owned(),
+            role: role.into(),
             state: words::node_state(member.state).into(),
             reachable: answer.is_some(),
             has_other_disk: stranger == Some(Stranger::OtherDisk),

@@ -8,7 +8,7 @@ use posthouse_policy::setting::{Kind, Record, Setting};
 use posthouse_policy::state::Settings;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
-use posthouse_proto::words::NodeState;
+use posthouse_proto::words::{MachineRole, NodeState};
 
 use super::call::{Call, Outcome};
 use super::plan::{Form, Plan, Sequel, Undo};
@@ -94,7 +94,8 @@ pub(super) async fn add_machine(visit: &Visit) -> Result<Plan, Failure> {
     };
     let title = replaced.as_ref().map_or_else(|| "Add a machine".to_owned(), |name| format!("Replace {name}"));
     let done = "Run this line on the new machine".to_owned();
-    let request = v1::CreateJoinTokenRequest { role: "voter".to_owned(), ttl_secs: 3600, uses: 1, options: None };
+    let request =
+        v1::CreateJoinTokenRequest { role: MachineRole::Voter.into(), ttl_secs: 3600, uses: 1, options: None };
     let plan = Plan::new(
         title,
         done,

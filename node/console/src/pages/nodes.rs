@@ -8,7 +8,7 @@ use posthouse_policy::advice::command;
 use posthouse_policy::state::Member as StoredMember;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, ClusterStatusReply, Front, Member};
-use posthouse_proto::words::NodeState;
+use posthouse_proto::words::{CertificateKind, NodeState};
 
 use super::overview::verdict;
 use crate::failure::Failure;
@@ -22,11 +22,11 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let status = visit.status().await?;
     let (tone, first, more) = verdict(&status);
     let certificate = |one: &v1::CertificateExpiry| {
-        let of = match one.kind.as_str() {
-            "server" => "SMTP and the console",
-            "ca" => "The cluster's CA",
-            "route" => "Secret of a route",
-            other => other,
+        let of = match one.kind() {
+            CertificateKind::Server => "SMTP and the console",
+            CertificateKind::Ca => "The cluster's CA",
+            CertificateKind::Route => "Secret of a route",
+            _ => &one.kind,
         };
         html! { th scope="row" { (text(&one.name)) } td { (capital(of)) } td { time datetime=(one.expires_at) { (local(&one.expires_at, "%F")) } } }
     };

@@ -4,7 +4,7 @@ use maud::html;
 use posthouse_client::words::{Tone, logins, or_dash};
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
-use posthouse_proto::words::AccessState;
+use posthouse_proto::words::{AccessRole, AccessState};
 
 use crate::failure::Failure;
 use crate::ui::command::Command;
@@ -32,7 +32,8 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
         empty: "There are none.",
     };
     let admins =
-        all.iter().filter(|person| person.role == "admin" && person.state() == AccessState::Active).count() as u64;
+        all.iter().filter(|person| person.role() == AccessRole::Admin && person.state() == AccessState::Active).count()
+            as u64;
     let lead =
         format!("{} may change everything. A new role applies from the person's next click.", count(admins, "admin"));
     let content = |table| {

@@ -57,17 +57,6 @@ pub enum ConnectStage {
 }
 
 impl ConnectStage {
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Token => "token",
-            Self::Connection => "connection",
-            Self::Tls => "tls",
-            Self::Login => "login",
-            Self::Recipient => "recipient",
-        }
-    }
-
     fn of(error: &OpenError) -> Self {
         match error {
             OpenError::Login { .. } | OpenError::Other(Reply { fault: Some(ConnectFault::Login), .. }) => Self::Login,

@@ -5,6 +5,7 @@ use posthouse_client::words::Tone;
 use posthouse_policy::advice::Warning;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
+use posthouse_proto::words::TestStage;
 
 use super::wanted::chosen;
 use crate::failure::Failure;
@@ -36,10 +37,10 @@ impl Trial {
 
     /// The number of the step in the guide that a failure points to.
     pub(super) fn step_to_repeat(&self, visit: &Visit) -> Option<usize> {
-        match (chosen(visit).1, self.failure()?.failed_at.as_str()) {
-            ("", "login") | (_, "token") => Some(2),
-            (_, "login") => Some(3),
-            (_, "recipient") => None,
+        match (chosen(visit).1, self.failure()?.failed_at()) {
+            ("", TestStage::Login) | (_, TestStage::Token) => Some(2),
+            (_, TestStage::Login) => Some(3),
+            (_, TestStage::Recipient) => None,
             ("" | "connector", _) => Some(1),
             _ => None,
         }
@@ -53,11 +54,11 @@ impl Trial {
             let passed = format!("{} passed the test.", answered(visit, &[]));
             return answer(Tone::Good, &passed, "Only a test message shows whether the next hop takes your mail.");
         };
-        let what = match failed_at.as_str() {
-            "token" => format!("{node} got no access token."),
-            "login" => format!("{node} could not log in as {}.", self.route.auth_user()),
-            "tls" => format!("TLS from {node} failed."),
-            "recipient" => format!("The next hop refuses the mail of {node}."),
+        let what = match TestStage::of(failed_at) {
+            TestStage::Token => format!("{node} got no access token."),
+            TestStage::Login => format!("{node} could not log in as {}.", self.route.auth_user()),
+            TestStage::Tls => format!("TLS from {node} failed."),
+            TestStage::Recipient => format!("The next hop refuses the mail of {node}."),
             _ => format!("{node} could not use the next hop."),
         };
         let next = match (self.step_to_repeat(visit), chosen(visit).0) {
@@ -91,7 +92,7 @@ impl Trial {
         };
         let passed = failures
             .clone()
-            .filter(|result| result.failed_at != "recipient")
+            .filter(|result| result.failed_at() != TestStage::Recipient)
             .map(|result| place(result).unwrap_or(0))
             .min()
             .unwrap_or(stages.len());

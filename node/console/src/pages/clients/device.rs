@@ -10,7 +10,7 @@ use posthouse_policy::connector::{SenderPattern, StepKind};
 use posthouse_policy::state::Task;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Device, ExplainIpReply, ExplainIpRequest, Refusal};
-use posthouse_proto::words::Decision;
+use posthouse_proto::words::{Decision, RefusalKind};
 use posthouse_smtp::mail::reply;
 
 use super::allow::{allow_fields, connectors_for_devices, find, no_connector, preview};
@@ -231,7 +231,7 @@ async fn past_refusal(visit: &Visit, refusal: &Refusal) -> (Tone, String, String
         }
         // Without a cause of its own, a refusal has the words of its reply.
         Some(known) if refusal.reply.ends_with(&refusal.cause) => known.why,
-        _ if refusal.kind == "tls" => {
+        _ if refusal.kind() == RefusalKind::Tls => {
             "Set the device to TLS 1.2 or newer, and let it trust the certificate.".to_owned()
         }
         _ => sentence(&refusal.cause),
@@ -246,11 +246,12 @@ fn is_above_size_limit(refusal: &Refusal) -> bool {
 /// The changes that end a refusal which is not about the address.
 async fn mending(visit: &Visit, refusal: &Refusal) -> Markup {
     let (login, connector) = ([("user", refusal.user.as_str())], [("name", refusal.connector.as_str())]);
-    let is_of_login = refusal.kind == "login" || refusal.reply.starts_with("550 5.7.60");
+    let is_of_login = refusal.kind() == RefusalKind::Login || refusal.reply.starts_with("550 5.7.60");
     let possible = if is_above_size_limit(refusal) {
         vec![begin("Raise the limit", "/change/edit-connector", &connector)]
     } else if is_of_login && visit.login(&refusal.user).await.is_ok() {
-        let password = (refusal.kind == "login").then(|| begin("New password", "/change/rotate-login", &login));
+        let password =
+            (refusal.kind() == RefusalKind::Login).then(|| begin("New password", "/change/rotate-login", &login));
         password.into_iter().chain([begin("Edit the login", "/change/edit-login", &login)]).collect()
     } else {
         return Markup::default();
@@ -273,8 +274,8 @@ fn remedies(visit: &Visit, explained: &ExplainIpReply) -> Markup {
 
 /// The index in [`STEPS`] at which a refusal came.
 fn step_of(refusal: &Refusal) -> usize {
-    match refusal.kind.as_str() {
-        "connection" | "tls" => 0,
+    match refusal.kind() {
+        RefusalKind::Connection | RefusalKind::Tls => 0,
         _ if !refusal.recipient.is_empty() => 2,
         _ if refusal.reply.starts_with("55") && !refusal.sender.is_empty() => 3,
         _ => 1,
