@@ -128,7 +128,8 @@ fn words_of(message: &MessageSchema, field: &FieldSchema) -> Option<Vec<&'static
     if field.name != "kind" || !(of_risks || message.name == messages::Warning.name) {
         return words::of_field(message.name, field.name).map(<[_]>::to_vec);
     }
-    let kinds = WarningKind::ALL.iter().filter(|kind| kind.severity().is_mail_risk() == of_risks);
+    // A warning can be of any kind, because the obstacles of `CheckNode` are warnings.
+    let kinds = WarningKind::ALL.iter().filter(|kind| !of_risks || kind.severity().is_mail_risk());
     let mut words: Vec<&str> = kinds.map(|kind| kind.word()).collect();
     words.sort_unstable();
     words.dedup();
