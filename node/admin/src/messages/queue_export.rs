@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt};
 use posthouse_proto::problem::code;
-use posthouse_proto::rpc::{self, AdminClient};
+use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use posthouse_storage::spool::{
@@ -17,7 +17,7 @@ use tonic::Status;
 
 use crate::context::Context;
 use crate::input::ids;
-use crate::peers::{includes_us, others, unknown_node};
+use crate::peers::{client_on, includes_us, others, unknown_node};
 use crate::problem::{internal, reject, said};
 use crate::rights::Actor;
 
@@ -99,7 +99,7 @@ async fn there(context: &Context, actor: &Actor, request: v1::QueueReadRequest) 
     // An empty node name makes the other node read its own message and not forward the request again.
     let asked = v1::QueueReadRequest { node: String::new(), reason, ..request };
     // A connection of its own, so that a slow reader does not delay traffic between members.
-    let client = AdminClient::new(context.dialer.own_channel(&member.rpc_address, &member.name));
+    let client = client_on(context.dialer.own_channel(&member.rpc_address, &member.name));
     let begun = tokio::time::timeout(NODE_TIMEOUT, client.open(rpc::QueueRead, &asked)).await;
     let parts = begun.map_err(|_| silent(&name))?.map_err(|status| told(&name, status))?;
     Ok(Box::pin(stream::unfold(Some((parts, name)), |reading| async move {

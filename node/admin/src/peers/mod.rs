@@ -19,6 +19,7 @@ use posthouse_proto::rpc::{self, AdminCall, AdminClient, Payload, Rpc};
 use posthouse_proto::v1;
 use posthouse_proto::v1::peer_client::PeerClient;
 use tokio::time::Instant;
+use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::context::Context;
@@ -59,7 +60,11 @@ pub(super) fn includes_us(context: &Context, node: &str) -> bool {
 
 /// A client of another member's admin service.
 pub(super) fn client(context: &Context, member: &Member) -> AdminClient {
-    AdminClient::new(context.dialer.channel(&member.rpc_address, &member.name)).with_reply_limit(REPLY_BYTES_MAX)
+    client_on(context.dialer.channel(&member.rpc_address, &member.name))
+}
+
+pub(super) fn client_on(channel: Channel) -> AdminClient {
+    AdminClient::new(channel).with_reply_limit(REPLY_BYTES_MAX)
 }
 
 /// The answers to one request, the nodes without an answer, and the errors that some of these nodes returned.

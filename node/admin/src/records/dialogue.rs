@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::stream::{self, Stream, StreamExt};
 use posthouse_core::records::protocol_log::{LiveLine, LiveListener, Sessions, search};
 use posthouse_policy::connector::RemoteIpRange;
-use posthouse_proto::rpc::{self, AdminClient, Replies};
+use posthouse_proto::rpc::{self, Replies};
 use posthouse_proto::v1;
 use posthouse_proto::words::SessionEvent;
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 
 use crate::context::Context;
 use crate::input::{known_route, source};
-use crate::peers::{ask, includes_us, others, unknown_node};
+use crate::peers::{ask, client_on, includes_us, others, unknown_node};
 use crate::problem::{internal, reject};
 
 /// Interval of heartbeats between nodes while no device sends anything.
@@ -204,7 +204,7 @@ impl There {
     }
 
     async fn begin(&self) -> Option<Replies<v1::SessionLine>> {
-        let call = AdminClient::new(self.channel.clone()).open(rpc::LogSession, &self.asked);
+        let call = client_on(self.channel.clone()).open(rpc::LogSession, &self.asked);
         tokio::time::timeout(SILENCE, call).await.ok()?.ok()
     }
 
