@@ -46,7 +46,14 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
         if signal == Signal::SafeToDestroy {
             // As the answer advises, because one connector wants no copies.
             let moves_queue = world.plan.connectors.contains(&Connector::Off) || strike.random.one_in(2);
-            strike.set_state("draining", moves_queue).await?;
+            // The last ready node cannot be drained, and a node with a new disk needs a while to become ready.
+            let until_ms = true_ms() + if world.plan.is_story_alone { STORY_PATIENCE_MS } else { 0 };
+            while let Err(miss) = strike.set_state("draining", moves_queue).await {
+                if true_ms() >= until_ms {
+                    return Err(miss);
+                }
+                sleep(1_000).await;
+            }
         }
         let asked_ms = match wait_for(world, signal, host, before.as_ref()).await {
             Err(_) if before.is_some() && !world.plan.is_story_alone => break,
