@@ -166,6 +166,8 @@ quick() {
     prepare
     step "format and scripts"
     cargo fmt --all --check
+    # The fuzz targets have a lock file of their own, which must follow the workspace's versions.
+    cargo tree --locked --quiet --manifest-path tests/fuzz/Cargo.toml >/dev/null
     shellcheck --external-sources --severity=warning .ci/run deploy/*.sh deploy/*/*.sh tests/*.sh tests/*/*.sh
     "$tools/venv/bin/ruff" check --quiet --config tests/ruff.toml tests deploy docs/site
     "$tools/venv/bin/mypy" --strict --ignore-missing-imports --no-error-summary --cache-dir "$tools/mypy" \
