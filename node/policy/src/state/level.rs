@@ -11,7 +11,7 @@ use crate::connector::SenderPattern;
 use crate::setting::Record;
 
 /// The newest level that this version supports.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 5;
 /// The level of clusters that have none in their state.
 pub(super) const FIRST: u32 = 1;
 
@@ -96,7 +96,7 @@ impl Feature {
 }
 
 /// What each level adds, for administrators.
-const FEATURES: [(u32, &str); 3] = [
+const FEATURES: [(u32, &str); 4] = [
     (2, "removing, replacing and restoring nodes, administrators with roles, renewal of identities, DKIM"),
     (
         3,
@@ -106,6 +106,7 @@ const FEATURES: [(u32, &str); 3] = [
         4,
         "lost disks are recorded; takeovers begin sooner; a cluster that forms by itself defers mail until it is configured; header changes and daily limits of routes; aliases that discard or reject; plus addressing; imports in the console and apply --atomic; resending to another address, and further filters; formats of alerts; more OpenID providers, and withdrawn roles; no_proxy; wrong passwords are counted across controllers",
     ),
+    (5, "rebuilt clusters are told apart; the records are searched for lost messages"),
 ];
 
 /// What the levels after `level` add.
