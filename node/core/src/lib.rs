@@ -10,6 +10,7 @@ pub mod counts;
 pub mod directory;
 pub mod health;
 pub mod inbound;
+pub mod member_calls;
 pub mod pickup;
 pub mod pki;
 pub mod queue;

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use posthouse_core::member_calls::MemberChannel;
 use posthouse_policy::state::Member;
 use posthouse_proto::v1;
 use posthouse_proto::v1::peer_client::PeerClient;
@@ -14,6 +15,11 @@ use crate::context::{Context, seen_disks};
 /// Time limit for a member's answer in `cluster status`.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(800);
 
+pub(super) fn peer_client(context: &Context, member: &Member) -> PeerClient<MemberChannel> {
+    let channel = context.dialer.channel(&member.rpc_address, &member.name);
+    PeerClient::new(context.raft.calls().channel(channel, Some(member.id)))
+}
+
 pub(crate) async fn member_status(context: &Context, member: &Member) -> Option<v1::MemberStatusReply> {
     call_member(context, member).await?.ok()
 }
@@ -23,7 +29,7 @@ pub(crate) async fn call_member(context: &Context, member: &Member) -> Option<Re
     let answer = if member.id == context.node_id {
         Ok(context.raft.member_status())
     } else {
-        let mut client = PeerClient::new(context.dialer.channel(&member.rpc_address, &member.name));
+        let mut client = peer_client(context, member);
         let disk = Some(v1::SeenDisk {
             has_stopped_whole: context.has_stopped_whole.load(Ordering::Relaxed),
             ..seen_disks::told(context.node_id, &context.node_name, &context.shadows.evidence(), now_ms())

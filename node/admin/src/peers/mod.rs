@@ -17,11 +17,11 @@ use posthouse_policy::state::{Member, MemberState};
 use posthouse_proto::problem::code;
 use posthouse_proto::rpc::{self, AdminCall, AdminClient, Payload, Rpc};
 use posthouse_proto::v1;
-use posthouse_proto::v1::peer_client::PeerClient;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use self::member_status::peer_client;
 use crate::context::Context;
 use crate::context::silent_nodes::NODE_TIMEOUT;
 use crate::problem::{not_found, said};
@@ -223,7 +223,7 @@ async fn confirm(context: &Context, member: &Member, revision: u64, deadline: In
         }
         // No client of a front needs the change there: a short wait is enough.
         let left = if is_avoided { left.min(AVOIDED_TIMEOUT) } else { left };
-        let mut client = PeerClient::new(context.dialer.channel(&member.rpc_address, &member.name));
+        let mut client = peer_client(context, member);
         let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
         let call = client.await_published(Request::new(v1::AwaitPublishedRequest { revision, timeout_ms }));
         match tokio::time::timeout(left + RETRY_PAUSE, call).await {

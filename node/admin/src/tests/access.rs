@@ -257,6 +257,7 @@ impl Member {
             usages: usages.clone(),
             views: raft.view(),
             dialer: dialer.clone(),
+            calls: raft.calls().clone(),
             trouble: Arc::default(),
         };
         let context = Arc::new(Context {
@@ -304,7 +305,7 @@ impl Member {
         let (_, readiness) = watch::channel(PushedReadiness::default());
         let router = Server::builder()
             .add_service(context.raft.peer_server())
-            .add_service(CountsService::server(&Counts::new(), context.raft.view()))
+            .add_service(CountsService::server(&Counts::new(), context.raft.view(), context.raft.calls()))
             .add_service(JournalService::server(&context.journal))
             .add_service(AdminServer::new(service.clone()))
             .add_service(crate::NewMachineService::server(Arc::clone(&slot), None))

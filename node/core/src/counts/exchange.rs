@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::wire::{ENTRIES_MAX, from_wire, to_wire};
 use super::{Counts, EXCHANGES, KEYS};
-use crate::pki::{PeerIdentity, PeerInfo};
+use crate::member_calls::{Admitting, MemberCalls, calling_member};
 use crate::tls::Dialer;
 
 /// Interval of reports to a member while counts change.
@@ -31,7 +31,13 @@ const ALIVE_INTERVAL: Duration = Duration::from_millis(800);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts one task for each other member, as members come and go.
-pub fn start(counts: &Counts, views: watch::Receiver<Arc<StateView>>, dialer: Dialer, node_id: u64, scope: &Scope) {
+pub fn start(
+    counts: &Counts,
+    views: watch::Receiver<Arc<StateView>>,
+    dialer: Dialer,
+    calls: MemberCalls,
+    scope: &Scope,
+) {
     super::describe_metrics();
     let (counts, tasks) = (counts.clone(), scope.clone());
     let sweeping = counts.clone();
@@ -50,12 +56,12 @@ pub fn start(counts: &Counts, views: watch::Receiver<Arc<StateView>>, dialer: Di
         let talking: Arc<Mutex<BTreeSet<u64>>> = Arc::default();
         loop {
             let view = Arc::clone(&views.borrow_and_update());
-            for (id, _) in view.state.members.iter().filter(|(id, _)| **id != node_id) {
+            for (id, _) in view.state.members.iter().filter(|(id, _)| **id != calls.node_id()) {
                 if talking.lock().unwrap_or_else(PoisonError::into_inner).insert(*id) {
                     let (counts, views, dialer) = (counts.clone(), views.clone(), dialer.clone());
-                    let (id, talking) = (*id, Arc::clone(&talking));
+                    let (id, talking, calls) = (*id, Arc::clone(&talking), calls.clone());
                     tasks.spawn_until_ended(async move {
-                        talk(&counts, views, &dialer, id).await;
+                        talk(&counts, views, &dialer, &calls, id).await;
                         talking.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
                     });
                 }
@@ -68,7 +74,7 @@ pub fn start(counts: &Counts, views: watch::Receiver<Arc<StateView>>, dialer: Di
 }
 
 /// Sends reports to one member until it leaves the cluster.
-async fn talk(counts: &Counts, views: watch::Receiver<Arc<StateView>>, dialer: &Dialer, id: u64) {
+async fn talk(counts: &Counts, views: watch::Receiver<Arc<StateView>>, dialer: &Dialer, calls: &MemberCalls, id: u64) {
     let mut period = Duration::ZERO;
     // The last version that the member certainly has; `None` if it needs everything.
     let mut told: Option<u64> = None;
@@ -96,7 +102,7 @@ async fn talk(counts: &Counts, views: watch::Receiver<Arc<StateView>>, dialer: &
         }
         let entries = report.entries.iter().map(|(key, value)| to_wire(key, *value, now_ms)).collect();
         let message = pb::CountsReport { epoch: counts.shared.epoch, first: told.is_none(), entries };
-        let mut client = CountsClient::new(dialer.channel(&address, &name));
+        let mut client = CountsClient::new(calls.channel(dialer.channel(&address, &name), Some(id)));
         match tokio::time::timeout(DEADLINE, client.tell(Request::new(message))).await {
             Ok(Ok(reply)) => {
                 let reply = reply.into_inner();
@@ -135,27 +141,19 @@ pub struct CountsService {
 impl CountsService {
     /// The gRPC service for the cluster port.
     #[must_use]
-    pub fn server(counts: &Counts, views: watch::Receiver<Arc<StateView>>) -> CountsServer<Self> {
-        CountsServer::new(Self { counts: counts.clone(), views })
-    }
-
-    /// The name of the calling member. Other callers are refused.
-    fn admit<T>(&self, request: &Request<T>) -> Result<String, Status> {
-        match request.extensions().get::<PeerInfo>() {
-            Some(PeerInfo { identity: PeerIdentity::Node { name }, key, .. })
-                if self.views.borrow().state.is_member(name, key) =>
-            {
-                Ok(name.clone())
-            }
-            Some(_) | None => Err(Status::permission_denied("only members may call this")),
-        }
+    pub fn server(
+        counts: &Counts,
+        views: watch::Receiver<Arc<StateView>>,
+        calls: &MemberCalls,
+    ) -> Admitting<CountsServer<Self>> {
+        calls.admitting(CountsServer::new(Self { counts: counts.clone(), views }))
     }
 }
 
 #[tonic::async_trait]
 impl CountsRpc for CountsService {
     async fn tell(&self, request: Request<pb::CountsReport>) -> Result<Response<pb::CountsReply>, Status> {
-        let name = self.admit(&request)?;
+        let name = calling_member(&request, &self.views.borrow().state)?.name.clone();
         let pb::CountsReport { epoch, first, entries } = request.into_inner();
         if entries.len() > ENTRIES_MAX {
             return Err(Status::invalid_argument("too many entries"));

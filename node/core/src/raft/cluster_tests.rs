@@ -380,9 +380,8 @@ fn strangers_and_other_clusters_are_refused() {
         let mut stranger = PeerClient::new(PlainDialer::new("n7").channel(&address, "n1"));
         assert_eq!(stranger.data_key(pb::DataKeyRequest {}).await.unwrap_err().code(), Code::PermissionDenied);
         let vote = pb::VoteRequest { from: 1, cluster_id: CLUSTER.to_owned(), ..pb::VoteRequest::default() };
-        assert_eq!(stranger.vote(vote.clone()).await.unwrap_err().code(), Code::PermissionDenied);
+        assert_eq!(stranger.vote(vote).await.unwrap_err().code(), Code::PermissionDenied);
         let mut member = PeerClient::new(PlainDialer::new("n1").channel(&address, "n1"));
-        assert_eq!(member.vote(vote).await.unwrap_err().code(), Code::FailedPrecondition, "it calls itself");
         let key = member.data_key(pb::DataKeyRequest {}).await.unwrap().into_inner().data_key;
         assert_eq!(key, vec![7; 32]);
         let status = member.member_status(pb::MemberStatusRequest::default()).await.unwrap().into_inner();
@@ -390,6 +389,22 @@ fn strangers_and_other_clusters_are_refused() {
         assert_eq!((status.version.as_str(), status.ready), ("9.9", true));
         assert_eq!(status.digest, n1.digest());
     });
+}
+
+#[test]
+fn a_call_to_another_id_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = first(dir.path(), LogLimits::default());
+    let address = node.address.to_string();
+    let ask = |to| {
+        let address = address.clone();
+        node.run(|handle| async move {
+            let channel = handle.calls().channel(PlainDialer::new("n1").channel(&address, "n1"), to);
+            let answer = PeerClient::new(channel).member_status(pb::MemberStatusRequest::default()).await;
+            answer.map(|reply| reply.into_inner().id).map_err(|status| status.code())
+        })
+    };
+    assert_eq!([Some(1), None, Some(7)].map(ask), [Ok(1), Ok(1), Err(Code::Unavailable)]);
 }
 
 #[test]

@@ -26,6 +26,7 @@ use super::storage::state_machine::StateMachine;
 use super::storage::store::{MUST_CATCH_UP, Owner, REMOVED, Store, StoreError};
 use super::types::{Fatal, Proposal, Raft, RaftNode};
 use super::{elections, heartbeats, membership, metrics};
+use crate::member_calls::MemberCalls;
 use crate::raft_times::RaftTimes;
 
 /// Deadline of a replication message: a round trip, the transfer, and the syncs of a busy disk.
@@ -318,7 +319,8 @@ impl RaftHandle {
             Ok::<_, StoreError>((store, machine, view, must_catch_up, is_removed))
         })
         .await?;
-        let peers = Peers::new(&options, view.clone());
+        let calls = MemberCalls::new(options.cluster_id.clone(), options.node_id, view.clone());
+        let peers = Peers::new(&options, calls, view.clone());
         let weak = Arc::downgrade(&store);
         let stopped = |error: &dyn std::fmt::Display| RaftError::Stopped(error.to_string());
         let mut log = LogStore::new(store);
@@ -418,6 +420,12 @@ impl RaftHandle {
     #[must_use]
     pub fn node_name(&self) -> &str {
         &self.inner.node_name
+    }
+
+    /// Writes and checks the headers of calls between this member and the others.
+    #[must_use]
+    pub fn calls(&self) -> &MemberCalls {
+        &self.inner.peers.calls
     }
 
     /// Reports changes of the leader.

@@ -5,10 +5,10 @@ use std::time::Duration;
 use posthouse_proto::v1::FindMessagesRequest;
 use posthouse_proto::v1::shadow_client::ShadowClient;
 use posthouse_storage::spool::SpoolError;
-use tonic::transport::Channel;
 
 use super::Shared;
 use super::wire::MESSAGE_BYTES_MAX;
+use crate::member_calls::MemberChannel;
 
 /// Time in which a member that works answers a question without content.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -18,7 +18,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Peer {
     pub(super) id: u64,
     pub(super) name: String,
-    pub(super) client: ShadowClient<Channel>,
+    pub(super) client: ShadowClient<MemberChannel>,
 }
 
 /// Why work with another member ended early. It is tried again.
@@ -47,7 +47,8 @@ impl Shared {
     pub(super) fn peer(&self, id: u64) -> Option<Peer> {
         let view = self.deps.raft.current_view();
         let member = &view.state.members.get(&id)?.value;
-        let client = ShadowClient::new(self.deps.dialer.own_channel(&member.rpc_address, &member.name))
+        let channel = self.deps.dialer.own_channel(&member.rpc_address, &member.name);
+        let client = ShadowClient::new(self.deps.raft.calls().channel(channel, Some(id)))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         Some(Peer { id, name: member.name.clone(), client })

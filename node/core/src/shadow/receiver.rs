@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::wire::{self, MESSAGE_BYTES_MAX};
 use super::{Shadows, Shared};
-use crate::pki::{PeerIdentity, PeerInfo};
+use crate::member_calls::{Admitting, calling_member};
 
 /// How long the state may need to arrive that names this node.
 const STATE_WAIT: Duration = Duration::from_secs(3);
@@ -46,10 +46,11 @@ pub struct ShadowService {
 
 impl Shadows {
     #[must_use]
-    pub fn server(&self) -> ShadowServer<ShadowService> {
-        ShadowServer::new(ShadowService { shared: Arc::clone(&self.shared) })
+    pub fn server(&self) -> Admitting<ShadowServer<ShadowService>> {
+        let server = ShadowServer::new(ShadowService { shared: Arc::clone(&self.shared) })
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        self.shared.deps.raft.calls().admitting(server)
     }
 }
 
@@ -65,14 +66,7 @@ fn failed(error: &SpoolError) -> Status {
 impl ShadowService {
     /// The id of the calling member.
     fn admit<T>(&self, request: &Request<T>) -> Result<u64, Status> {
-        let view = self.shared.deps.raft.current_view();
-        let member = match request.extensions().get::<PeerInfo>() {
-            Some(PeerInfo { identity: PeerIdentity::Node { name }, key, .. }) => {
-                view.state.member_named(name).filter(|member| member.has_key(key)).map(|member| member.id)
-            }
-            Some(_) | None => None,
-        };
-        member.ok_or_else(|| Status::permission_denied("only members may call this"))
+        Ok(calling_member(request, &self.shared.deps.raft.current_view().state)?.id)
     }
 
     /// Refuses while the disk hangs: each call would hold a thread.

@@ -17,10 +17,10 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-use tonic::transport::Channel;
 
 use super::peer::{CallError, Peer};
 use super::{Complete, Shared, wire};
+use crate::member_calls::MemberChannel;
 
 /// Time for connecting, and for the first reply.
 const CONNECT_MAX: Duration = Duration::from_secs(4);
@@ -99,7 +99,7 @@ impl Shared {
 
 /// Returns the connection, and the process at its other end.
 async fn connect(
-    client: &mut ShadowClient<Channel>,
+    client: &mut ShadowClient<MemberChannel>,
     first: pb::ShadowFrame,
 ) -> Option<(mpsc::Sender<pb::ShadowFrame>, Streaming<pb::ShadowFrameReply>, u64)> {
     let (frames, outgoing) = mpsc::channel(FRAMES_AHEAD);

@@ -294,6 +294,7 @@ impl Node {
             usages: usages.clone(),
             views: raft.view(),
             dialer: dialer.clone(),
+            calls: raft.calls().clone(),
             trouble: Arc::clone(&facts.records),
         };
         let _ = facts.usages.set(usages.clone());
@@ -364,11 +365,17 @@ impl Node {
         rpc: TcpListener,
     ) -> Result<(), AppError> {
         let (Starting { identity, dir, data_key, facts, scope, .. }, raft) = (starting, &context.raft);
-        posthouse_core::counts::start(&delivery.counts, raft.view(), context.dialer.clone(), identity.node_id, scope);
+        posthouse_core::counts::start(
+            &delivery.counts,
+            raft.view(),
+            context.dialer.clone(),
+            raft.calls().clone(),
+            scope,
+        );
         let router = Server::builder()
             .max_frame_size(HTTP2_FRAME_BYTES)
             .add_service(raft.peer_server())
-            .add_service(CountsService::server(&delivery.counts, raft.view()))
+            .add_service(CountsService::server(&delivery.counts, raft.view(), raft.calls()))
             .add_service(JournalService::server(&context.journal))
             .add_service(delivery.shadows.server())
             .add_service(JoinServer::new(JoinService::new(Arc::clone(&self.slot))))

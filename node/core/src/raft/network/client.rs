@@ -24,6 +24,7 @@ use tonic::{Request, Status};
 
 use super::contacts::{Contacts, Removal};
 use super::round_trips::RoundTrips;
+use crate::member_calls::{MemberCalls, MemberChannel};
 use crate::raft::codec;
 use crate::raft::handle::RaftOptions;
 use crate::raft::staleness::StateStaleness;
@@ -61,6 +62,7 @@ impl Dial for Dialer {
 #[derive(Clone)]
 pub(crate) struct Peers {
     dialer: Arc<dyn Dial>,
+    pub(in crate::raft) calls: MemberCalls,
     node_id: u64,
     cluster_id: Arc<str>,
     /// Pause after a failed connection. It must be shorter than an election timeout: openraft sends no heartbeats
@@ -79,10 +81,11 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn new(options: &RaftOptions, view: watch::Receiver<Arc<StateView>>) -> Self {
+    pub(crate) fn new(options: &RaftOptions, calls: MemberCalls, view: watch::Receiver<Arc<StateView>>) -> Self {
         let backoff = options.times.heartbeat;
         Self {
             dialer: Arc::clone(&options.dialer),
+            calls,
             node_id: options.node_id,
             cluster_id: options.cluster_id.as_str().into(),
             backoff,
@@ -149,13 +152,13 @@ impl Peers {
         self.staleness.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn client(&self, id: u64, node: &RaftNode) -> PeerClient<Channel> {
-        self.client_at(&self.address(id, node), &node.name)
+    fn client(&self, id: u64, node: &RaftNode) -> PeerClient<MemberChannel> {
+        self.client_at(Some(id), &self.address(id, node), &node.name)
     }
 
-    /// A client of the member `name` at `address`, or of any member if the name is empty.
-    fn client_at(&self, address: &str, name: &str) -> PeerClient<Channel> {
-        PeerClient::new(self.dialer.channel(address, name))
+    /// A client of the member `name` at `address`, or of any member without an id and a name.
+    fn client_at(&self, id: Option<u64>, address: &str, name: &str) -> PeerClient<MemberChannel> {
+        PeerClient::new(self.calls.channel(self.dialer.channel(address, name), id))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
@@ -174,7 +177,7 @@ impl Peers {
 
     async fn status_of(
         &self,
-        mut client: PeerClient<Channel>,
+        mut client: PeerClient<MemberChannel>,
         timeout: Duration,
     ) -> Result<pb::MemberStatusReply, Status> {
         let request = pb::MemberStatusRequest {
@@ -194,13 +197,13 @@ impl Peers {
         name: &str,
         timeout: Duration,
     ) -> Option<pb::MemberStatusReply> {
-        let mut failure = match self.status_of(self.client_at(address, name), timeout).await {
+        let mut failure = match self.status_of(self.client_at(id, address, name), timeout).await {
             Ok(reply) => return Some(reply),
             Err(failure) => failure,
         };
         // The member may have been replaced, by a node with a key or name that the state here does not have.
         if !name.is_empty() && was_not_sent(&failure) {
-            failure = self.status_of(self.client_at(address, ""), timeout).await.err()?;
+            failure = self.status_of(self.client_at(None, address, ""), timeout).await.err()?;
         }
         self.read_refusal(id, &failure);
         None
@@ -316,7 +319,7 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
 }
 
 impl PeerNetwork {
-    fn client(&self) -> PeerClient<Channel> {
+    fn client(&self) -> PeerClient<MemberChannel> {
         self.peers.client(self.id, &self.node)
     }
 

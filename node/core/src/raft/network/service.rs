@@ -16,6 +16,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::client::{MESSAGE_BYTES_MAX, REMOVED_METADATA, REPLACED_METADATA, SNAPSHOT_DEADLINE};
+use crate::member_calls::Admitting;
 use crate::pki::{PeerIdentity, PeerInfo};
 use crate::raft::codec::{self, CodecError};
 use crate::raft::handle::RaftHandle;
@@ -40,11 +41,12 @@ impl RaftHandle {
     /// The service for other members. Mount it once and immediately, because from now on this member calls elections if
     /// it finds no leader. The server must put a [`PeerInfo`] into the extensions of each request.
     #[must_use]
-    pub fn peer_server(&self) -> PeerServer<PeerService> {
+    pub fn peer_server(&self) -> Admitting<PeerServer<PeerService>> {
         self.enable_elections();
-        PeerServer::new(PeerService { handle: self.clone() })
+        let server = PeerServer::new(PeerService { handle: self.clone() })
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        self.calls().admitting(server)
     }
 }
 
@@ -122,10 +124,6 @@ impl PeerService {
         let in_group = node.as_ref().map(|node| node.name.as_str());
         let view = self.handle.current_view();
         if may_speak_as(&view, in_group, claim, caller) {
-            // Until the group has changed, the member that this node has replaced is called at the same address.
-            if from == self.handle.node_id() {
-                return Err(Status::failed_precondition("a member does not follow itself"));
-            }
             return Ok(());
         }
         tracing::debug!(caller.name, from, "refused a node that is not this member");

@@ -32,6 +32,7 @@ use super::devices::Devices;
 use super::refusals::Refusals;
 use super::usage::UsageTracker;
 use super::waiting::lock;
+use crate::member_calls::MemberCalls;
 use crate::tls::Dialer;
 use pull::Link;
 use writer::Writer;
@@ -61,6 +62,7 @@ pub struct JournalDeps {
     pub usages: UsageTracker,
     pub views: watch::Receiver<Arc<StateView>>,
     pub dialer: Dialer,
+    pub calls: MemberCalls,
     pub trouble: Arc<Mutex<JournalTrouble>>,
 }
 

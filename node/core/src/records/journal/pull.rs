@@ -14,10 +14,10 @@ use posthouse_storage::journal::{
     Deleted, Entry, GapCause, HOUR_MS, Head, JournalError, JournalId, JournalStore, Kind, Replica,
 };
 use tokio::time::{Instant, timeout};
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::{INTERVAL, Journal};
+use crate::member_calls::MemberChannel;
 use crate::tls::was_refused;
 
 const PULL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,7 +27,7 @@ const WANTED_MAX: usize = 64;
 
 /// What is known of another member.
 pub(super) struct Link {
-    client: JournalsClient<Channel>,
+    client: JournalsClient<MemberChannel>,
     pub(super) state: LinkState,
     /// The last question after which it was asked.
     pub(super) answered: u64,
@@ -90,7 +90,9 @@ pub(super) async fn follow_members(journal: Arc<Journal>, scope: Scope) {
             journal.links.send_modify(|links| drop(links.remove(&name)));
         }
         for member in others {
-            tasks.entry(member).or_insert_with_key(|(name, address, _)| Puller::start(&journal, name, address, &scope));
+            tasks
+                .entry(member)
+                .or_insert_with_key(|(name, address, id)| Puller::start(&journal, *id, name, address, &scope));
         }
         if views.changed().await.is_err() {
             return;
@@ -101,7 +103,7 @@ pub(super) async fn follow_members(journal: Arc<Journal>, scope: Scope) {
 struct Puller {
     journal: Arc<Journal>,
     name: String,
-    client: JournalsClient<Channel>,
+    client: JournalsClient<MemberChannel>,
     /// The running journals of both nodes. With another, the database may be another, too.
     source: JournalId,
     own: JournalId,
@@ -123,9 +125,9 @@ struct Pull {
 }
 
 impl Puller {
-    fn start(journal: &Arc<Journal>, name: &str, address: &str, scope: &Scope) -> Scope {
-        let client = JournalsClient::new(journal.deps.dialer.own_channel(address, name))
-            .max_decoding_message_size(REPLY_BYTES_MAX);
+    fn start(journal: &Arc<Journal>, id: u64, name: &str, address: &str, scope: &Scope) -> Scope {
+        let channel = journal.deps.calls.channel(journal.deps.dialer.own_channel(address, name), Some(id));
+        let client = JournalsClient::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
         let (offers, fetching, pulls, requested) = Default::default();
         let link = Link {
             client: client.clone(),

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::pull::LinkState;
 use super::{HAND_OVER_MAX, Journal};
-use crate::pki::{PeerIdentity, PeerInfo};
+use crate::member_calls::{Admitting, calling_member};
 
 /// After this time the reply is that the node cannot write.
 const DISK_TIMEOUT: Duration = Duration::from_secs(4);
@@ -21,20 +21,13 @@ pub struct JournalService(Arc<Journal>);
 impl JournalService {
     /// The gRPC service for the cluster port.
     #[must_use]
-    pub fn server(journal: &Arc<Journal>) -> JournalsServer<Self> {
-        JournalsServer::new(Self(Arc::clone(journal)))
+    pub fn server(journal: &Arc<Journal>) -> Admitting<JournalsServer<Self>> {
+        journal.deps.calls.admitting(JournalsServer::new(Self(Arc::clone(journal))))
     }
 
     /// The name of the calling member. Other callers are refused.
     fn admit<T>(&self, request: &Request<T>) -> Result<String, Status> {
-        match request.extensions().get::<PeerInfo>() {
-            Some(PeerInfo { identity: PeerIdentity::Node { name }, key, .. })
-                if self.0.view().state.is_member(name, key) =>
-            {
-                Ok(name.clone())
-            }
-            Some(_) | None => Err(Status::permission_denied("only members may call this")),
-        }
+        Ok(calling_member(request, &self.0.view().state)?.name.clone())
     }
 }
 

@@ -1,0 +1,96 @@
+//! Calls between members: Raft, copies, journals and counts. Each call and each answer has one header, which names the
+//! cluster and both members. An address and a name outlive a member, so only its id says who is meant.
+//!
+//! A call without a header comes from a version before 0.5.0, and only its certificate is checked.
+
+mod transport;
+
+use std::sync::Arc;
+
+use posthouse_policy::state::{ClusterState, Member, StateView};
+use posthouse_proto::v1::CallHeader;
+use tokio::sync::watch;
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+pub use transport::{Admitting, MemberChannel};
+
+use crate::pki::{PeerIdentity, PeerInfo};
+
+/// Writes and checks the headers of one member. Clones share it.
+#[derive(Clone, Debug)]
+pub struct MemberCalls(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    cluster_id: String,
+    node_id: u64,
+    views: watch::Receiver<Arc<StateView>>,
+}
+
+impl MemberCalls {
+    pub(crate) fn new(cluster_id: String, node_id: u64, views: watch::Receiver<Arc<StateView>>) -> Self {
+        Self(Arc::new(Inner { cluster_id, node_id, views }))
+    }
+
+    /// A channel for calls to the member with this id, or to any member.
+    #[must_use]
+    pub fn channel(&self, channel: Channel, to: Option<u64>) -> MemberChannel {
+        MemberChannel::new(channel, self.clone(), to)
+    }
+
+    /// Lets `service` get only the calls that are meant for this member.
+    pub fn admitting<S>(&self, service: S) -> Admitting<S> {
+        Admitting::new(service, self.clone())
+    }
+
+    pub(crate) fn node_id(&self) -> u64 {
+        self.0.node_id
+    }
+
+    fn view(&self) -> Arc<StateView> {
+        Arc::clone(&self.0.views.borrow())
+    }
+
+    fn header(&self, to: Option<u64>) -> CallHeader {
+        let view = self.view();
+        let facts = view.state.facts.as_deref();
+        CallHeader {
+            cluster_id: self.0.cluster_id.clone(),
+            generation: facts.map(|facts| facts.generation),
+            from: self.0.node_id,
+            to,
+        }
+    }
+
+    /// Decides whether a call reaches its service. The caller counts a refusal as silence.
+    fn admit(&self, call: &CallHeader) -> Result<(), Status> {
+        if call.cluster_id != self.0.cluster_id {
+            return Err(Status::permission_denied("this member belongs to another cluster"));
+        }
+        if call.to.is_some_and(|to| to != self.0.node_id) {
+            return Err(Status::unavailable("another member has this address"));
+        }
+        Ok(())
+    }
+
+    /// Decides whether the answer to a call counts.
+    fn accept(&self, to: Option<u64>, answer: &CallHeader) -> Result<(), Status> {
+        debug_assert!(to.is_none_or(|to| to == answer.from), "no answer comes from another id");
+        Ok(())
+    }
+}
+
+/// The member whose certificate has made a call.
+///
+/// # Errors
+/// When the state lists no member with that name and key.
+pub fn calling_member<'a, T>(request: &Request<T>, state: &'a ClusterState) -> Result<&'a Member, Status> {
+    let member = match request.extensions().get::<PeerInfo>() {
+        Some(PeerInfo { identity: PeerIdentity::Node { name }, key, .. }) => {
+            state.member_named(name).filter(|member| member.has_key(key))
+        }
+        Some(_) | None => None,
+    };
+    member.ok_or_else(|| Status::permission_denied("only members may call this"))
+}
