@@ -66,15 +66,16 @@ pub struct Membership {
     pub is_id_removed: bool,
     /// How often the cluster was rebuilt.
     pub generation: u64,
+    pub lineage: u64,
 }
 
 impl Membership {
-    /// Whether the member that asks, whose state has this cluster id and generation, is no member any more. A rebuilt
-    /// cluster has only members that have its generation, and may have given out the id again.
+    /// Whether the member that asks, whose state has this cluster id, generation and lineage, is no member any more. A
+    /// rebuilt cluster has only members that have its generation. Another rebuild of the same state is a stranger.
     #[must_use]
-    pub fn has_dropped(&self, cluster_id: &str, generation: u64) -> bool {
-        self.cluster_id == cluster_id
-            && (self.generation > generation || self.generation == generation && self.is_id_removed)
+    pub fn has_dropped(&self, cluster_id: &str, generation: u64, lineage: u64) -> bool {
+        let is_same = (self.generation, self.lineage) == (generation, lineage);
+        self.cluster_id == cluster_id && (self.generation > generation || is_same && self.is_id_removed)
     }
 }
 
@@ -284,8 +285,16 @@ mod tests {
         let drops = |cluster_id: &str, generation, is_id_removed| {
             let theirs =
                 Membership { cluster_id: cluster_id.to_owned(), generation, is_id_removed, ..Default::default() };
-            theirs.has_dropped("ours", 1)
+            theirs.has_dropped("ours", 1, 0)
         };
+        let other_rebuild = Membership {
+            cluster_id: "ours".to_owned(),
+            generation: 1,
+            lineage: 7,
+            is_id_removed: true,
+            ..Default::default()
+        };
+        assert!(!other_rebuild.has_dropped("ours", 1, 8));
         assert!(drops("ours", 1, true) && drops("ours", 2, false));
         assert!(!drops("ours", 1, false) && !drops("ours", 0, true) && !drops("other", 2, true));
     }

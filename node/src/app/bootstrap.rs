@@ -171,6 +171,7 @@ async fn create(
         is_unconfigured: !has_person,
         level: LEVEL,
         generation: 0,
+        lineage: 0,
         next_ca_key: None,
         ca_bridge: String::new(),
         removed: Vec::new(),

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use posthouse_core::config::NodeConfig;
 use posthouse_core::pki::{Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, Redacted, chain_public_key};
-use posthouse_core::raft::{LogPosition, Salvaged, decode_backup, salvage, write_rebuilt};
+use posthouse_core::raft::{LogPosition, Salvaged, decode_backup, salvage, with_new_lineage, write_rebuilt};
 use posthouse_policy::advice::{CommandLine, command};
 use posthouse_policy::backup::{BackupHeader, open};
 use posthouse_policy::state::{AuditRecord, ClusterState, Feature, Member, MemberRole, MemberState};
@@ -97,7 +97,7 @@ fn recovered(config: &NodeConfig, alone: Option<&str>) -> Result<String, AppErro
     let member = Member { role: MemberRole::Voter, state: MemberState::Active, rpc_address: config.advertise(), ..own };
     let copies = copies_of_others(&state, &identity);
     let what = format!("recovered the cluster with {name} as its only node");
-    let rebuilt = state.rebuilt_with(member, record(position, what));
+    let rebuilt = with_new_lineage(state).rebuilt_with(member, record(position, what));
     replace_raft(dir, identity.node_id, &rebuilt, position)?;
     Ok(format!(
         "{name} is now a cluster of one, with the configuration up to entry {} of term {}\n\
@@ -233,6 +233,7 @@ pub fn restore(
     let data_key = DataKey::from_bytes(&contents.data_key).map_err(|error| refused(error.to_string()))?;
     let Salvaged { state, last } =
         decode_backup(dir, &contents.snapshot).map_err(|error| refused(error.to_string()))?;
+    let state = with_new_lineage(state);
     let Some(facts) = state.facts.clone() else { return Err(refused("the backup has no cluster")) };
     let ca_key = data_key.open(CA_KEY_CONTEXT, &facts.sealed_ca_key).map_err(|error| refused(error.to_string()))?;
     let own = Authority::load(&facts.ca_pem, &ca_key, &facts.id)

@@ -152,5 +152,6 @@ fn describe(context: &Context, (name, node_id): (&str, u64), reply: &mut v1::Ask
     reply.is_removed = view.state.keeps_out(MachineKind::Node, name);
     reply.is_id_removed = node_id != 0 && view.state.was_removed(node_id);
     reply.generation = facts.generation;
+    reply.lineage = facts.lineage;
     true
 }

@@ -144,6 +144,7 @@ mod tests {
             is_unconfigured: false,
             level: 2,
             generation: 0,
+            lineage: 0,
             next_ca_key: None,
             ca_bridge: String::new(),
             removed: Vec::new(),

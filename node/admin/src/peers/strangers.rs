@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use posthouse_core::member_calls::is_refused_by_other_lineage;
 use posthouse_core::pki::{PeerIdentity, certificate_cluster_id, certificate_identity, public_key_sha256};
 use posthouse_core::tls::shown_certificate;
 use posthouse_policy::state::Member;
 use posthouse_proto::v1;
+use posthouse_proto::v1::peer_client::PeerClient;
 
 use super::member_status::call_member;
 use super::others;
@@ -21,7 +23,7 @@ const CLUSTER_ID_CHARS: usize = 36;
 /// What runs at a member's address in place of the member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stranger {
-    /// With the id of its cluster.
+    /// With the id of its cluster. Another rebuild of this cluster has the same id.
     OtherCluster(String),
     OtherDisk,
 }
@@ -46,8 +48,16 @@ async fn identify(context: &Context, member: &Member) -> Option<Stranger> {
     let is_id = |id: &String| id.len() == CLUSTER_ID_CHARS && id.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
     let cluster_id = certificate_cluster_id(&der).filter(is_id)?;
     let PeerIdentity::Node { name } = certificate_identity(&der, &cluster_id) else { return None };
-    if cluster_id != context.view().state.facts.as_ref()?.id {
+    if cluster_id != context.view().state.facts.as_ref()?.id || has_other_lineage(context, member).await {
         return Some(Stranger::OtherCluster(cluster_id));
     }
     (name == member.name && !member.has_key(&public_key_sha256(&der))).then_some(Stranger::OtherDisk)
+}
+
+async fn has_other_lineage(context: &Context, member: &Member) -> bool {
+    let channel = context.raft.calls().channel(context.dialer.channel(&member.rpc_address, ""), None);
+    let mut client = PeerClient::new(channel);
+    let call = client.member_status(v1::MemberStatusRequest::default());
+    let answer = tokio::time::timeout(HANDSHAKE_TIMEOUT, call).await;
+    matches!(answer, Ok(Err(refusal)) if is_refused_by_other_lineage(&refusal))
 }

@@ -1,6 +1,8 @@
 //! Other nodes that run at the address of a member: a node of another cluster, or the member's name on another disk. Their
 //! certificates are not verified, so they only choose the words of `status`.
 
+use std::cmp::Ordering;
+
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_proto::v1;
 
@@ -31,14 +33,20 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
 fn other_cluster(status: &v1::ClusterStatusReply) -> Option<Warning> {
     let mut found: Vec<&v1::Member> = status.members.iter().filter(|one| !one.other_cluster_id.is_empty()).collect();
     found.sort_by_key(|one| &one.name);
+    let formed = |age| {
+        format!(
+            "that cluster is {age} than this one, and has its own messages. Nodes that all start without their data \
+             directories form a new cluster"
+        )
+    };
     // An id begins with the time at which its cluster was created (RFC 9562 §5.7).
-    let age = if found.first()?.other_cluster_id > status.cluster_id { "newer" } else { "older" };
+    let cause = match found.first()?.other_cluster_id.cmp(&status.cluster_id) {
+        Ordering::Greater => formed("newer"),
+        Ordering::Less => formed("older"),
+        Ordering::Equal => "recover or restore has run twice, and each cluster has its own messages".to_owned(),
+    };
     let addresses: Vec<String> = found.iter().map(|one| format!("{} ({})", one.address, one.name)).collect();
     let summary = format!("a node of another cluster answers at {}", addresses.join(" and "));
-    let cause = format!(
-        "that cluster is {age} than this one, and has its own messages. Nodes that all start without their data \
-         directories form a new cluster"
-    );
     let risk = mail_risk(WarningKind::OtherCluster, summary, cause)
         .remedy("to see the messages of each cluster, on one of its nodes", command!("sudo posthousectl queue list"))
         .remedy(
@@ -112,6 +120,7 @@ mod tests {
         assert_eq!(risk("asd", "0198"), None);
         assert!(risk("aac", "0198").unwrap().text().contains("at 10.0.0.2:7180 (c): that cluster is newer"));
         assert!(risk("aac", "019a").unwrap().text().contains("that cluster is older"));
+        assert!(risk("aac", "0199").unwrap().text().contains("recover or restore has run twice"));
         let mut members = members("cc");
         members[0].name = "z".to_owned();
         let risk = other_cluster(&v1::ClusterStatusReply { members, ..Default::default() }).unwrap();

@@ -10,12 +10,16 @@ use std::sync::Arc;
 use posthouse_policy::state::{ClusterState, Member, StateView};
 use posthouse_proto::v1::CallHeader;
 use tokio::sync::watch;
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 pub use transport::{Admitting, MemberChannel};
 
 use crate::pki::{PeerIdentity, PeerInfo};
+
+/// Metadata key of the refusal of a call from another lineage.
+const OTHER_LINEAGE: &str = "posthouse-other-lineage";
 
 /// Writes and checks the headers of one member. Clones share it.
 #[derive(Clone, Debug)]
@@ -58,6 +62,7 @@ impl MemberCalls {
         CallHeader {
             cluster_id: self.0.cluster_id.clone(),
             generation: facts.map(|facts| facts.generation),
+            lineage: facts.map_or(0, |facts| facts.lineage),
             from: self.0.node_id,
             to,
         }
@@ -67,6 +72,11 @@ impl MemberCalls {
     fn admit(&self, call: &CallHeader) -> Result<(), Status> {
         if call.cluster_id != self.0.cluster_id {
             return Err(Status::permission_denied("this member belongs to another cluster"));
+        }
+        if is_other_lineage(&self.view().state, call) {
+            let mut refusal = Status::permission_denied("this member belongs to another rebuild of the cluster");
+            refusal.metadata_mut().insert(OTHER_LINEAGE, MetadataValue::from_static("1"));
+            return Err(refusal);
         }
         if call.to.is_some_and(|to| to != self.0.node_id) {
             return Err(Status::unavailable("another member has this address"));
@@ -79,6 +89,18 @@ impl MemberCalls {
         debug_assert!(to.is_none_or(|to| to == answer.from), "no answer comes from another id");
         Ok(())
     }
+}
+
+/// Two rebuilds of one state are strangers: neither follows the other, and neither says that the other was removed.
+fn is_other_lineage(state: &ClusterState, call: &CallHeader) -> bool {
+    let facts = state.facts.as_ref();
+    facts.is_some_and(|facts| call.generation == Some(facts.generation) && call.lineage != facts.lineage)
+}
+
+/// Whether a call was refused by a member of another rebuild of the same state.
+#[must_use]
+pub fn is_refused_by_other_lineage(refusal: &Status) -> bool {
+    refusal.metadata().contains_key(OTHER_LINEAGE)
 }
 
 /// The member whose certificate has made a call.

@@ -34,6 +34,7 @@ pub fn init_cluster(name: &str, address: &str) -> Command {
             is_unconfigured: false,
             level: posthouse_policy::state::LEVEL,
             generation: 0,
+            lineage: 0,
             next_ca_key: None,
             ca_bridge: String::new(),
             removed: Vec::new(),

@@ -36,6 +36,6 @@ pub use network::clones::CloneProbe;
 pub use network::contacts::Removal;
 pub use network::service::PeerService;
 pub use propose::{Announcement, COMMAND_BYTES_MAX, Committed, PROPOSE_DEADLINE, ProposeError};
-pub use storage::rebuild::{LogPosition, Salvaged, decode_backup, salvage, write_rebuilt};
+pub use storage::rebuild::{LogPosition, Salvaged, decode_backup, salvage, with_new_lineage, write_rebuilt};
 pub use storage::snapshot_file::SnapshotFileError;
 pub use storage::store::StoreError;

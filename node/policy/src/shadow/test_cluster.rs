@@ -41,6 +41,7 @@ pub(super) fn cluster(count: u64) -> ClusterState {
         is_unconfigured: false,
         level: LEVEL,
         generation: 0,
+        lineage: 0,
         next_ca_key: None,
         ca_bridge: String::new(),
         removed: Vec::new(),

@@ -61,6 +61,8 @@ pub enum Feature {
     WithdrawnRoles,
     /// The history says that an administrator was disabled or enabled.
     NotedDisabling,
+    /// A rebuilt cluster has a random lineage, and skips node ids.
+    Lineages,
 }
 
 impl Feature {
@@ -85,6 +87,7 @@ impl Feature {
             | Self::SharedLockouts
             | Self::WithdrawnRoles
             | Self::NotedDisabling => 4,
+            Self::Lineages => 5,
         }
     }
 

@@ -43,6 +43,9 @@ pub struct ClusterFacts {
     /// refused.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u64,
+    /// Random for each rebuild, because two rebuilds of one state have the same generation. Feature level 5.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub lineage: u64,
     /// During a rotation of the CA, the private key of the one that signs next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_ca_key: Option<SealedSecret>,

@@ -6,7 +6,22 @@ use super::changes::shadow::forget_removed_members;
 use super::{AuditRecord, ClusterState, Member, Versioned};
 use crate::state::Feature;
 
+/// A rebuild skips at least so many node ids, which the old cluster may have given out since, and up to so many more.
+const SKIPPED_IDS_MIN: u64 = 1_000;
+const SKIPPED_IDS_RANGE: u64 = 1 << 20;
+
 impl ClusterState {
+    /// The first step of a rebuild: makes this state unlike every other rebuild of it, by the number `random`.
+    #[must_use]
+    pub fn with_new_lineage(mut self, random: u64) -> Self {
+        if let Some(facts) = self.facts.as_mut().filter(|facts| Feature::Lineages.is_in(facts.level)) {
+            let facts = Arc::make_mut(facts);
+            facts.lineage = random.max(1);
+            facts.next_node_id += SKIPPED_IDS_MIN + random % SKIPPED_IDS_RANGE;
+        }
+        self.with_new_digest()
+    }
+
     /// This state with `member` as the only node, as of the revision in `record`. The new generation shuts out the
     /// other members, should they return. A cluster of an older feature level keeps it, and then has no generation: the
     /// certificate of its administrator is not in the state yet.
@@ -69,5 +84,18 @@ mod tests {
         let facts = rebuilt.facts.as_ref().unwrap();
         assert_eq!((facts.generation, facts.next_node_id), (1, 8));
         assert_eq!(through_a_snapshot(&rebuilt), rebuilt, "the digest is right");
+    }
+
+    #[test]
+    fn two_rebuilds_share_no_lineage_and_no_id() {
+        let mut state = ClusterState::default();
+        run(&mut state, 1, init());
+        let drawn = |state: &ClusterState, random| {
+            let facts = state.clone().with_new_lineage(random).facts.unwrap();
+            (facts.lineage, facts.next_node_id)
+        };
+        assert_eq!([drawn(&state, 0), drawn(&state, 500)], [(1, 1_002), (500, 1_502)]);
+        Arc::make_mut(state.facts.as_mut().unwrap()).level = 4;
+        assert_eq!(drawn(&state, 500), (0, 2), "older versions would drop the field");
     }
 }

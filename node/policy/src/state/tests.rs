@@ -56,6 +56,7 @@ pub(super) fn init() -> Change {
             is_unconfigured: false,
             level: LEVEL,
             generation: 0,
+            lineage: 0,
             next_ca_key: None,
             ca_bridge: String::new(),
             removed: Vec::new(),

@@ -77,7 +77,7 @@ impl Node {
         let asked = survey(&asker.for_member(context.node_id), join).await;
         let Some(facts) = context.view().state.facts.clone() else { return };
         let mut members = asked.iter().filter_map(Asked::membership);
-        if let Some(member) = members.find(|member| member.has_dropped(&facts.id, facts.generation)) {
+        if let Some(member) = members.find(|member| member.has_dropped(&facts.id, facts.generation, facts.lineage)) {
             let removal = Removal { generation: member.generation, is_replaced: member.known_at.is_some() };
             context.raft.report_removal(removal).await;
         }
@@ -237,14 +237,20 @@ async fn survey(asker: &Asker<'_>, join: &JoinSection) -> Vec<Asked> {
 
 fn answer(reply: v1::AskReply) -> Answer {
     let v1::AskReply { process, founders, standing, cluster_id, has_quorum, known_at, is_removed, .. } = reply;
-    let (is_id_removed, generation) = (reply.is_id_removed, reply.generation);
+    let v1::AskReply { is_id_removed, generation, lineage, .. } = reply;
     let known_at = Some(known_at).filter(|address| !address.is_empty());
     let standing = match standing.as_str() {
         "empty" => Standing::Empty,
         "former" => Standing::Former,
-        "member" => {
-            Standing::Member(Membership { cluster_id, has_quorum, known_at, is_removed, is_id_removed, generation })
-        }
+        "member" => Standing::Member(Membership {
+            cluster_id,
+            has_quorum,
+            known_at,
+            is_removed,
+            is_id_removed,
+            generation,
+            lineage,
+        }),
         _ => Standing::Busy,
     };
     Answer { process, founders, standing }

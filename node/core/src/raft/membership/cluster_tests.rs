@@ -5,13 +5,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use posthouse_policy::state::{AuditRecord, Change, Command, MemberRole, Outcome};
+use posthouse_proto::v1::{self as pb, peer_client::PeerClient};
 
+use crate::member_calls::is_refused_by_other_lineage;
+use crate::raft::Dial;
 use crate::raft::cluster_tests::{
     applied, assert_equal_digests, dirs, first, join, leader_position, restart, three, wait_for_revision,
     wait_for_voters,
 };
+use crate::raft::fixtures::PlainDialer;
 use crate::raft::fixtures::{CLUSTER, TestNode, add_member, bind, command, put_domain, wait_until};
 use crate::raft::handle::LogLimits;
+use crate::raft::network::client::REMOVED_METADATA;
 use crate::raft::{salvage, write_rebuilt};
 
 fn remove(name: &str) -> Command {
@@ -101,7 +106,11 @@ fn two_members_that_moved_together_find_the_leader() {
 
 /// Rebuilds the data of n1, which has the revision `last`. Returns the index at which the new log begins.
 fn recover_n1(dir: &Path, rebuilt: &Path, last: u64) -> u64 {
-    let salvaged = salvage(dir, &dir.join("raft.confirmed"), CLUSTER, 1).unwrap();
+    recover(1, dir, rebuilt, last)
+}
+
+fn recover(id: u64, dir: &Path, rebuilt: &Path, last: u64) -> u64 {
+    let salvaged = salvage(dir, &dir.join("raft.confirmed"), CLUSTER, id).unwrap();
     assert!(salvaged.last.index >= last);
     let position = salvaged.last.after_rebuild();
     let record = AuditRecord {
@@ -113,8 +122,9 @@ fn recover_n1(dir: &Path, rebuilt: &Path, last: u64) -> u64 {
         what: "recovered".to_owned(),
         reason: String::new(),
     };
-    let state = salvaged.state.rebuilt_with(salvaged.state.members[&1].value.clone(), record);
-    write_rebuilt(rebuilt, &rebuilt.join("raft.confirmed"), 1, &state, position).unwrap();
+    let own = salvaged.state.members[&id].value.clone();
+    let state = salvaged.state.with_new_lineage(id * 5_000).rebuilt_with(own, record);
+    write_rebuilt(rebuilt, &rebuilt.join("raft.confirmed"), id, &state, position).unwrap();
     position.index
 }
 
@@ -141,6 +151,32 @@ fn a_survivor_goes_on_alone_and_the_others_are_shut_out() {
     wait_for_revision(&both, next);
     assert_equal_digests(&both);
     assert!(both[1].handle.view().borrow().state.domains.contains_key("before.example"));
+}
+
+#[test]
+fn two_rebuilds_of_one_state_are_strangers() {
+    let (dirs, rebuilt) = (dirs(), dirs());
+    let nodes = three(&dirs);
+    let last = applied(&nodes[0], put_domain("before.example")).revision;
+    wait_for_revision(&nodes, last);
+    let addresses: Vec<_> = nodes.into_iter().map(TestNode::stop).collect();
+    let [one, other] = [1, 2].map(|id| {
+        let place = usize::try_from(id).unwrap() - 1;
+        recover(id, dirs[place].path(), rebuilt[place].path(), last);
+        restart(id, &format!("n{id}"), addresses[place], &rebuilt)
+    });
+    // The first cluster calls a new member at the address of the second.
+    applied(&one, add_member("n2", &other.address.to_string()));
+    let address = other.address.to_string();
+    let refusal = one.run(|handle| async move {
+        let channel = handle.calls().channel(PlainDialer::new("n1").channel(&address, ""), None);
+        let request = pb::MemberStatusRequest { from: 1, generation: Some(1), ..Default::default() };
+        PeerClient::new(channel).member_status(request).await.unwrap_err()
+    });
+    assert!(is_refused_by_other_lineage(&refusal), "{refusal:?}");
+    assert!(!refusal.metadata().contains_key(REMOVED_METADATA));
+    applied(&other, put_domain("own.example"));
+    assert_eq!(other.handle.current_view().state.members.len(), 1);
 }
 
 #[test]

@@ -261,6 +261,7 @@ mod tests {
             is_unconfigured: false,
             level: posthouse_policy::state::LEVEL,
             generation: 0,
+            lineage: 0,
             next_ca_key: None,
             ca_bridge: String::new(),
             removed: Vec::new(),

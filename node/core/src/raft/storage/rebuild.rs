@@ -67,6 +67,12 @@ pub fn salvage(data_dir: &Path, watermark_copy: &Path, cluster_id: &str, node_id
     Ok(Salvaged { state, last })
 }
 
+/// Makes a state that is about to be rebuilt unlike every other rebuild of it.
+#[must_use]
+pub fn with_new_lineage(state: ClusterState) -> ClusterState {
+    state.with_new_lineage(rand::random())
+}
+
 /// Writes the Raft data of the member `node_id`, the only one in `state`, into the new directory `data_dir`. Its log
 /// begins at `position`. Blocking.
 ///
