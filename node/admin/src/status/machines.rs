@@ -9,6 +9,9 @@ use posthouse_runtime::clock::rfc3339;
 use super::risks::Survey;
 use crate::risk_words::{count, mail_risk, start_node};
 
+/// How long `status` tells that the data of a node have gone back.
+const GONE_BACK_SHOWN_MS: i64 = 24 * 3600 * 1000;
+
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     let mut risks: Vec<Warning> = no_node(survey).into_iter().collect();
     risks.extend(survey.state.is_unconfigured().then(unconfigured));
@@ -66,6 +69,25 @@ pub(crate) fn stopped(Member { name, rpc_address, .. }: &Member, at_ms: i64) -> 
         .because(format!("it was stopped at {}, and other nodes have all its messages", rfc3339(at_ms)))
         .about("node", name)
         .remedy(format!("on {name}"), start_node())
+}
+
+/// A warning for a day, and no risk: these nodes catch up by themselves.
+pub(crate) fn gone_back(answers: &[Option<v1::MemberStatusReply>], voters: &[u64]) -> Option<Warning> {
+    let is_recent = |answer: &&v1::MemberStatusReply| {
+        answer.gone_back_ms.is_some_and(|at_ms| answer.clock_ms.saturating_sub(at_ms) < GONE_BACK_SHOWN_MS)
+    };
+    let found: Vec<_> = answers.iter().flatten().filter(is_recent).collect();
+    let noticed = rfc3339(found.iter().filter_map(|answer| answer.gone_back_ms).max()?);
+    let names = found.iter().map(|answer| answer.name.as_str()).collect::<Vec<_>>().join(" and ");
+    let warning = Warning::new(WarningKind::GoneBack, format!("the data of {names} have gone back in time"));
+    let cause = format!("a snapshot or backup was restored, as noticed at {noticed}");
+    let gone_voters = found.iter().filter(|answer| voters.contains(&answer.id)).count();
+    if gone_voters * 2 <= voters.len() {
+        return Some(warning.because(format!("{cause}; the other nodes have all changes")));
+    }
+    let cause =
+        format!("{cause}. These are most voters, so changes that only they had are undone, also withdrawn rights");
+    Some(warning.because(cause).remedy("compare, and repeat what is missing", command!("posthousectl history list")))
 }
 
 /// A warning, not a risk: the node works again.

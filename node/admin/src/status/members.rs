@@ -112,6 +112,7 @@ pub(crate) async fn survey(
             ..v1::Member::default()
         });
     }
+    warnings.extend(machines::gone_back(&answers, &raft.voters));
     warnings.extend(crate::status::names::warnings(&context.node_name, &members));
     copies::describe(&view.state, &mut out, &answers);
     let divided = divergence::warning(&out);

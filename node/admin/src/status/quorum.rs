@@ -59,6 +59,13 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
             true => risk,
             false => with_recovery(risk.remedy(format!("on {silent}"), start_node())),
         });
+    } else if let Some(behind) = answers.iter().find(|answer| answer.must_catch_up)
+        && !has_leader(&answers)
+        && !silent.is_empty()
+    {
+        let name = &behind.name;
+        let cause = format!("{name} has lost changes, and votes only when a leader has brought it up to date; {mail}");
+        risks.push(with_recovery(mail_risk(kind, "no quorum", cause).remedy(format!("on {silent}"), start_node())));
     } else if !has_leader(&answers) {
         let cause = format!("{alive} of {voters} voters answer, but no leader reaches {quorum} of them; {mail}");
         let risk = mail_risk(kind, "no quorum", cause);

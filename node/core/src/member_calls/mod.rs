@@ -1,9 +1,11 @@
 //! Calls between members: Raft, copies, journals and counts. Each call and each answer has one header, which names the
-//! cluster and both members. An address and a name outlive a member, so only its id says who is meant.
+//! cluster and both members. An address and a name outlive a member, so only its id says who is meant. The header also
+//! carries the marks by which a member notices that its disk has gone back in time (`witness.rs`).
 //!
 //! A call without a header comes from a version before 0.5.0, and only its certificate is checked.
 
 mod transport;
+mod witness;
 
 use std::sync::Arc;
 
@@ -15,6 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 pub use transport::{Admitting, MemberChannel};
+pub use witness::{Marks, Witness};
 
 use crate::pki::{PeerIdentity, PeerInfo};
 
@@ -30,11 +33,22 @@ struct Inner {
     cluster_id: String,
     node_id: u64,
     views: watch::Receiver<Arc<StateView>>,
+    witness: Witness,
 }
 
 impl MemberCalls {
-    pub(crate) fn new(cluster_id: String, node_id: u64, views: watch::Receiver<Arc<StateView>>) -> Self {
-        Self(Arc::new(Inner { cluster_id, node_id, views }))
+    pub(crate) fn new(
+        cluster_id: String,
+        node_id: u64,
+        views: watch::Receiver<Arc<StateView>>,
+        witness: Witness,
+    ) -> Self {
+        Self(Arc::new(Inner { cluster_id, node_id, views, witness }))
+    }
+
+    #[must_use]
+    pub fn witness(&self) -> &Witness {
+        &self.0.witness
     }
 
     /// A channel for calls to the member with this id, or to any member.
@@ -65,6 +79,38 @@ impl MemberCalls {
             lineage: facts.map_or(0, |facts| facts.lineage),
             from: self.0.node_id,
             to,
+            known: to.and_then(|to| self.witness().known(to)),
+            own: None,
+        }
+    }
+
+    /// The header of the answer to `call`.
+    fn answer(&self, call: &CallHeader) -> CallHeader {
+        // Without a receiver, the call could not carry what its sender knows of this member.
+        let is_checked = call.to.is_some() && self.is_present(call) && !self.witness().has_gone_back();
+        CallHeader { own: is_checked.then(|| self.witness().own()), ..self.header(Some(call.from)) }
+    }
+
+    /// Whether the sender is a member, or has joined after the state here. A former member is no witness.
+    fn is_present(&self, header: &CallHeader) -> bool {
+        let view = self.view();
+        let generation = view.state.facts.as_ref().map(|facts| facts.generation);
+        !view.state.was_removed(header.from) && header.generation >= generation
+    }
+
+    /// Compares the stores with the marks in a header.
+    fn compare_marks(&self, header: &CallHeader) -> Result<(), Status> {
+        if let Some(known) = header.known.filter(|_| self.is_present(header)) {
+            self.witness().compare(header.from, known);
+        }
+        self.check_stores()
+    }
+
+    /// Fails once a store has gone back.
+    fn check_stores(&self) -> Result<(), Status> {
+        match self.witness().has_gone_back() {
+            true => Err(Status::unavailable("the data of this member have gone back in time")),
+            false => Ok(()),
         }
     }
 
@@ -81,12 +127,16 @@ impl MemberCalls {
         if call.to.is_some_and(|to| to != self.0.node_id) {
             return Err(Status::unavailable("another member has this address"));
         }
-        Ok(())
+        self.compare_marks(call)
     }
 
     /// Decides whether the answer to a call counts.
     fn accept(&self, to: Option<u64>, answer: &CallHeader) -> Result<(), Status> {
         debug_assert!(to.is_none_or(|to| to == answer.from), "no answer comes from another id");
+        self.compare_marks(answer)?;
+        if let Some(own) = answer.own {
+            self.witness().note(answer.from, own);
+        }
         Ok(())
     }
 }

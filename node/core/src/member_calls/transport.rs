@@ -43,6 +43,9 @@ impl Service<Request<Body>> for MemberChannel {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if let Err(refusal) = self.calls.check_stores() {
+            return Box::pin(std::future::ready(Err(refusal.into())));
+        }
         write(request.headers_mut(), &self.calls.header(self.to));
         let answer = self.channel.call(request);
         let (calls, to) = (self.calls.clone(), self.to);
@@ -90,16 +93,17 @@ where
         let is_node = peer.is_some_and(|peer| matches!(peer.identity, PeerIdentity::Node { .. }));
         // Each service refuses callers that are no nodes.
         let header = if is_node { read(request.headers()) } else { None };
-        let Some(header) = header else { return Box::pin(self.service.call(request)) };
-        if let Err(refusal) = self.calls.admit(&header) {
+        let admitted = header.as_ref().map_or_else(|| self.calls.check_stores(), |header| self.calls.admit(header));
+        if let Err(refusal) = admitted {
             return Box::pin(std::future::ready(Ok(refusal.into_http())));
         }
+        let Some(header) = header else { return Box::pin(self.service.call(request)) };
 
         let answer = self.service.call(request);
         let calls = self.calls.clone();
         Box::pin(async move {
             let mut answer = answer.await?;
-            write(answer.headers_mut(), &calls.header(Some(header.from)));
+            write(answer.headers_mut(), &calls.answer(&header));
             Ok(answer)
         })
     }

@@ -69,7 +69,7 @@ impl RaftHandle {
         let raft = &self.inner.raft;
         let role = raft.with_raft_state(|state| state.server_state).await?;
         let may_lead = matches!(role, ServerState::Follower | ServerState::Candidate);
-        if !may_lead || self.must_catch_up() || self.is_removed() || !self.is_election_due() {
+        if !may_lead || !self.may_vote_for(self.last_log()) || self.is_removed() || !self.is_election_due() {
             return Ok(());
         }
 
@@ -113,7 +113,7 @@ impl RaftHandle {
 
     /// The answer to the Pre-Vote of a member whose log ends with `last_log`.
     pub(super) async fn would_vote(&self, last_log: Option<LogId>) -> Result<bool, Fatal> {
-        if self.must_catch_up() || self.hangs() {
+        if !self.may_vote_for(last_log) || self.hangs() {
             return Ok(false);
         }
         // The time of the leader's last message, or of this member's last vote in an election.
@@ -124,7 +124,7 @@ impl RaftHandle {
         Ok(!is_bound && !leads && last_log >= self.last_log())
     }
 
-    fn last_log(&self) -> Option<LogId> {
+    pub(super) fn last_log(&self) -> Option<LogId> {
         self.inner.raft.data_metrics().borrow().last_log
     }
 }

@@ -12,10 +12,12 @@ use posthouse_policy::state::{LEVEL, StateAge, StateView};
 use posthouse_proto::v1 as pb;
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_runtime::tick::tick;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::apply_lag::{ApplyLag, ApplyProgress};
+use super::catch_up::CatchUp;
 use super::elections::ElectionTimer;
 use super::network::client::{Dial, Peers};
 use super::network::clones::Clones;
@@ -23,10 +25,10 @@ use super::network::search;
 use super::pending_proposals::PendingProposals;
 use super::storage::log_store::{LogStore, repair_gap};
 use super::storage::state_machine::StateMachine;
-use super::storage::store::{MUST_CATCH_UP, Owner, REMOVED, Store, StoreError};
+use super::storage::store::{Owner, REMOVED, Store, StoreError};
 use super::types::{Fatal, Proposal, Raft, RaftNode};
-use super::{elections, heartbeats, membership, metrics};
-use crate::member_calls::MemberCalls;
+use super::{codec, elections, heartbeats, membership, metrics};
+use crate::member_calls::{MemberCalls, Witness};
 use crate::raft_times::RaftTimes;
 
 /// Deadline of a replication message: a round trip, the transfer, and the syncs of a busy disk.
@@ -43,6 +45,8 @@ const LEADERSHIP_RECENT: Duration = Duration::from_secs(2);
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(5);
 /// How long the first leader of a new cluster may take to elect itself.
 const BOOTSTRAP_DEADLINE: Duration = Duration::from_secs(5);
+/// A member that restarts forgets at most so much of what it has witnessed.
+const MARKS_INTERVAL: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(10);
 
 /// Facts that only this member has; `MemberStatus` returns them.
@@ -246,8 +250,8 @@ pub(crate) struct Inner {
     /// Has [`WRITES_MAX`] permits.
     pub(super) writes: Semaphore,
     pub(super) store: Weak<Store>,
-    /// Whether log entries were lost that other members may count on (see `log_store::repair_gap`).
-    must_catch_up: AtomicBool,
+    /// Set while log entries may be lost that other members count on.
+    pub(super) catch_up: Mutex<Option<CatchUp>>,
     is_removed: AtomicBool,
     /// See [`RaftHandle::has_searched`].
     pub(super) has_searched: AtomicBool,
@@ -255,7 +259,7 @@ pub(crate) struct Inner {
     pub(super) is_stopping: AtomicBool,
     /// The term in which this leader accepts no changes any more, because another one is about to lead.
     pub(super) handed_over_in: AtomicU64,
-    scope: Scope,
+    pub(super) scope: Scope,
 }
 
 impl std::fmt::Debug for RaftHandle {
@@ -289,7 +293,7 @@ fn config(options: &RaftOptions) -> Result<Config, RaftError> {
 
 fn open_store(options: &RaftOptions) -> Result<Arc<Store>, StoreError> {
     let owner = Owner { cluster_id: options.cluster_id.clone(), node_id: options.node_id, is_new: options.is_new };
-    Store::open(&options.data_dir.join("db"), &options.watermark_copy, &owner)
+    Store::open(&database_dir(&options.data_dir), &options.watermark_copy, &owner)
 }
 
 /// Creates the store of a member that joins, before its identity is written: an identity without a store means that
@@ -299,7 +303,13 @@ fn open_store(options: &RaftOptions) -> Result<Arc<Store>, StoreError> {
 /// When the directory cannot be used.
 pub fn create_store(data_dir: &Path, watermark_copy: &Path, cluster_id: &str, node_id: u64) -> Result<(), StoreError> {
     let owner = Owner { cluster_id: cluster_id.to_owned(), node_id, is_new: true };
-    Store::open(&data_dir.join("db"), watermark_copy, &owner).map(drop)
+    Store::open(&database_dir(data_dir), watermark_copy, &owner).map(drop)
+}
+
+/// The directory of the database below [`RaftOptions::data_dir`].
+#[must_use]
+pub fn database_dir(data_dir: &Path) -> PathBuf {
+    data_dir.join("db")
 }
 
 impl RaftHandle {
@@ -311,15 +321,16 @@ impl RaftHandle {
     pub async fn open(options: RaftOptions, scope: &Scope) -> Result<Self, RaftError> {
         let config = Arc::new(config(&options)?);
         let opening = options.clone();
-        let (store, machine, view, must_catch_up, is_removed) = run_blocking(move || {
+        let (store, witness, machine, view, must_catch_up, is_removed) = run_blocking(move || {
             let store = open_store(&opening)?;
+            let witness = Witness::open(&opening.data_dir, store.begin_run()?);
             let must_catch_up = repair_gap(&store)?;
             let is_removed = store.has_flag(REMOVED)?;
             let (machine, view) = StateMachine::open(Arc::clone(&store), &opening.data_dir.join("snapshots"))?;
-            Ok::<_, StoreError>((store, machine, view, must_catch_up, is_removed))
+            Ok::<_, StoreError>((store, witness, machine, view, must_catch_up, is_removed))
         })
         .await?;
-        let calls = MemberCalls::new(options.cluster_id.clone(), options.node_id, view.clone());
+        let calls = MemberCalls::new(options.cluster_id.clone(), options.node_id, view.clone(), witness);
         let peers = Peers::new(&options, calls, view.clone());
         let weak = Arc::downgrade(&store);
         let stopped = |error: &dyn std::fmt::Display| RaftError::Stopped(error.to_string());
@@ -353,7 +364,7 @@ impl RaftHandle {
                 is_silent: AtomicBool::new(false),
                 writes: Semaphore::new(WRITES_MAX),
                 store: weak,
-                must_catch_up: AtomicBool::new(must_catch_up),
+                catch_up: Mutex::new(must_catch_up.then(|| CatchUp::new(Instant::now()))),
                 is_removed: AtomicBool::new(is_removed),
                 has_searched: AtomicBool::new(false),
                 is_stopping: AtomicBool::new(false),
@@ -365,7 +376,19 @@ impl RaftHandle {
         scope.spawn_until_ended(metrics::report(handle.clone()));
         scope.spawn_until_ended(metrics::track_quorum_answers(handle.clone()));
         scope.spawn_until_ended(membership::reconcile(handle.clone()));
+        scope.spawn_until_ended(handle.clone().keep_marks_saved());
         Ok(handle)
+    }
+
+    async fn keep_marks_saved(self) {
+        loop {
+            tick(MARKS_INTERVAL).await;
+            self.save_marks().await;
+        }
+    }
+
+    async fn save_marks(&self) {
+        self.calls().witness().save(&self.current_view().state).await;
     }
 
     /// Lets this member look for a leader, and call elections if it finds none. Call it once other members can reach
@@ -478,7 +501,7 @@ impl RaftHandle {
             }
         };
         RaftStatus {
-            progress,
+            progress: if self.is_outdated() { ApplyProgress::CatchingUp } else { progress },
             hangs: self.hangs(),
             node_id: self.inner.node_id,
             leader,
@@ -549,6 +572,10 @@ impl RaftHandle {
             has_short_times: self.inner.times.are_short(),
             confirmed_ms_ago: u64::try_from(self.state_age().confirmed_ago.as_millis()).ok(),
             clock_ms: posthouse_runtime::clock::now_ms(),
+            last_log_id: self.last_log().as_ref().map(codec::log_ident),
+            voters: status.voters,
+            must_catch_up: self.must_catch_up(),
+            gone_back_ms: self.calls().witness().gone_back_ms(),
         }
     }
 
@@ -583,11 +610,6 @@ impl RaftHandle {
     pub(super) fn hangs(&self) -> bool {
         let age = *self.inner.metrics_age.lock().unwrap_or_else(PoisonError::into_inner);
         age >= HANG_AFTER
-    }
-
-    /// Whether this member waits for log entries that it has lost. Until then it must not vote.
-    pub(super) fn must_catch_up(&self) -> bool {
-        self.inner.must_catch_up.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_removed(&self) -> bool {
@@ -632,7 +654,7 @@ impl RaftHandle {
         self.current_view().state.was_removed(self.inner.node_id) && !self.status().is_leader()
     }
 
-    async fn set_flag(&self, flag: &'static [u8], value: bool) {
+    pub(super) async fn set_flag(&self, flag: &'static [u8], value: bool) {
         let Some(store) = self.inner.store.upgrade() else { return };
         if let Err(error) = run_blocking(move || store.set_flag(flag, value)).await {
             tracing::warn!(%error, "cannot store a fact about this member; it is determined again after a restart");
@@ -687,10 +709,8 @@ impl RaftHandle {
             let applied = self.applied();
             self.inner.peers.staleness().on_leader_commit(committed, ago_ms, applied, arrived_ms);
             self.inner.lag.lock().unwrap_or_else(PoisonError::into_inner).on_leader_commit(committed);
-            if applied >= committed && self.inner.must_catch_up.swap(false, Ordering::Relaxed) {
-                tracing::info!("this member has its lost log entries again and votes");
-                let handle = self.clone();
-                self.inner.scope.spawn_until_ended(async move { handle.set_flag(MUST_CATCH_UP, false).await });
+            if applied >= committed {
+                self.end_catch_up();
             }
         }
         *self.inner.last_leader_contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
@@ -744,8 +764,11 @@ impl RaftHandle {
     /// Leaves the group and returns when the database is closed, or after five seconds. A leader first lets another
     /// member lead.
     pub async fn shutdown(&self) {
-        self.hand_over().await;
+        if !self.calls().witness().has_gone_back() {
+            self.hand_over().await;
+        }
         self.inner.scope.end();
+        let _ = tokio::time::timeout(SHUTDOWN_DEADLINE, self.save_marks()).await;
         self.inner.store.upgrade().iter().for_each(|store| store.stop_waiting());
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "raft did not shut down cleanly");

@@ -3,6 +3,7 @@
 //! openraft, RocksDB or gRPC leaves this module, except the services to mount.
 
 mod apply_lag;
+mod catch_up;
 mod codec;
 mod elections;
 mod handle;
@@ -27,7 +28,7 @@ pub use apply_lag::ApplyProgress;
 pub use codec::CodecError;
 pub use handle::{
     DataKeyFn, HANG_AFTER, LocalFacts, LocalFactsFn, LogLimits, RaftError, RaftHandle, RaftOptions, RaftStatus,
-    create_store,
+    create_store, database_dir,
 };
 pub use heartbeats::Heartbeats;
 pub use metrics::{APPLIED_INDEX, HAS_LEADER, IS_LEADER, LAG_ENTRIES, LEADER_CHANGES_TOTAL, PROPOSALS_TOTAL, TERM};

@@ -308,6 +308,8 @@ impl Round<'_> {
             // But it may have ended on the disk that this machine had meanwhile.
             tracked_from = tracked_from.max(Some(self.shared.deps.spool.copies().displaced_at().await?));
         }
+        // Or on this disk, before an older copy of it was put back.
+        tracked_from = tracked_from.max(Some(self.shared.deps.spool.copies().gone_back_at().await?));
         // No other node has had a turn at the messages of a disk that was dropped with its holder.
         let is_own = |loss: &&Loss| loss.primary.spool_id == self.shared.spool_id && !loss.is_taken_over;
         let is_untouched = |id| self.state.losses().filter(is_own).any(|loss| loss.primary.node_id == id);

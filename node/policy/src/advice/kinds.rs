@@ -124,6 +124,7 @@ kinds! {
     StatesDiffer = Warning "node" "states_differ";
     FrontSilent = Warning "front" "silent";
     SpoolRepaired = Warning "node" "spool_repaired";
+    GoneBack = Warning "node" "gone_back";
     RecordsUnwritten = Warning "node" "records_unwritten";
     RecordsSetAside = Warning "node" "records_set_aside";
     NameNotFound = Warning "node" "name_not_found";

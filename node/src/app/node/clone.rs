@@ -2,7 +2,6 @@
 //! over by itself, each restart of the original would bring back its old messages and votes.
 
 use std::sync::PoisonError;
-use std::time::Duration;
 
 use posthouse_core::pki::Identity;
 use posthouse_core::raft::CloneProbe;
@@ -12,18 +11,10 @@ use posthouse_proto::words::LocalState;
 use super::{Node, Refused};
 use crate::app::AppError;
 
-/// How often a node without a cluster checks whether it has joined one.
-const MEMBER_INTERVAL: Duration = Duration::from_secs(1);
-
 impl Node {
     /// Waits until this node must give way to another process, and returns its address.
     pub(super) async fn until_outranked(&self) -> String {
-        loop {
-            match self.slot.get().filter(|_| self.running.get().is_some()) {
-                Some(context) => return context.raft.until_outranked().await,
-                None => tokio::time::sleep(MEMBER_INTERVAL).await,
-            }
-        }
+        self.until_member().await.raft.until_outranked().await
     }
 
     /// Refuses mail, and makes this machine known to the process at `address`.

@@ -3,6 +3,7 @@
 mod announce;
 mod clone;
 mod formation;
+mod gone_back;
 mod local_facts;
 mod member;
 mod readiness;
@@ -16,13 +17,14 @@ use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusHandle;
 use posthouse_admin::{
-    AdminService, ContextSlot, FormationService, Lifecycle, LocalService, PushedReadiness, failure, http::Pages,
-    publish_certificate_expiry,
+    AdminService, Context, ContextSlot, FormationService, Lifecycle, LocalService, PushedReadiness, failure,
+    http::Pages, publish_certificate_expiry,
 };
 use posthouse_core::accept::HasManyClients;
 use posthouse_core::config::NodeConfig;
 use posthouse_core::health::{self, Ballast, DiskLimits, DiskProbe, Facts};
 use posthouse_core::inbound::{Admission, Inbound, is_front_address};
+use posthouse_core::member_calls::Marks;
 use posthouse_core::pki::{Identity, IdentityRole};
 use posthouse_core::records::journal::MemberStart;
 use posthouse_core::rpc::{bind_local, serve_local};
@@ -42,6 +44,8 @@ use super::{AppError, bootstrap, leave, restoring};
 
 /// How long fronts need to notice that a node is stopping or lacks a resource.
 pub(super) const FRONTS_NOTICE: Duration = Duration::from_millis(300);
+/// How often a node without a cluster checks whether it has joined one.
+const MEMBER_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for closing the stores.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -96,6 +100,8 @@ enum Ended {
     Left,
     /// Another process runs as this node at that address. This one starts again without a member.
     Outranked(String),
+    /// Another member has these marks, which the stores lack. This node starts again, and catches up.
+    GoneBack(Marks),
 }
 
 /// Parts that only a member has.
@@ -118,6 +124,7 @@ pub async fn run_node(config: NodeConfig, metrics: PrometheusHandle, scope: Scop
         match run_once(config.clone(), metrics.clone(), original.take(), scope.child()).await? {
             Ended::Stopped => return Ok(()),
             Ended::Outranked(address) => original = Some(address),
+            Ended::GoneBack(known) => gone_back::mark_stores(&config.node.data_dir, known).await,
             Ended::Left => {
                 let dir = config.node.data_dir.clone();
                 let aside = run_blocking(move || leave::set_aside(&dir)).await;
@@ -215,23 +222,24 @@ async fn run_once(
         ),
     }
     let _ = started.send(node.running.get().is_some());
-    let outranked_by = tokio::select! {
+    let by_itself = tokio::select! {
         biased;
         () = scope.ended() => Ok(None),
-        address = node.until_outranked() => Ok(Some(address)),
+        address = node.until_outranked() => Ok(Some(Ended::Outranked(address))),
+        known = node.until_gone_back() => Ok(Some(Ended::GoneBack(known))),
         error = node.keep_joined() => Err(error),
     };
     scope.end();
     node.stop_waiting().await;
-    let only_here = node.drain(drain_timeout, matches!(outranked_by, Ok(None))).await;
+    let only_here = node.drain(drain_timeout, matches!(by_itself, Ok(None))).await;
     edges.end();
     edges.join(CLOSE_TIMEOUT).await;
     let _ = std::fs::remove_file(socket);
     if node.is_leaving.load(Ordering::Relaxed) {
         return Ok(Ended::Left);
     }
-    if let Some(address) = outranked_by? {
-        return Ok(Ended::Outranked(address));
+    if let Some(ended) = by_itself? {
+        return Ok(ended);
     }
     match only_here {
         0 => tracing::info!("stopped"),
@@ -285,6 +293,16 @@ fn pages(node: &Arc<Node>, metrics: PrometheusHandle) -> Pages {
 }
 
 impl Node {
+    /// Waits until all parts of a member run.
+    async fn until_member(&self) -> &Context {
+        loop {
+            match self.slot.get() {
+                Some(context) if self.running.get().is_some() => return context,
+                _ => tokio::time::sleep(MEMBER_INTERVAL).await,
+            }
+        }
+    }
+
     /// Recognises the addresses of fronts and trusted proxies.
     fn has_many_clients(&self) -> HasManyClients {
         let (slot, config) = (Arc::clone(&self.slot), &self.config);

@@ -1,8 +1,9 @@
-//! What a RocksDB database needs to know about its disk: whether it lost synced data, and whether there is free space.
-//! Used by the spool and the Raft store; nothing here depends on what they store.
+//! What a RocksDB database needs to know about its disk: whether it lost synced data or has gone back in time, and
+//! whether there is free space. Used by the spool and the Raft store; nothing here depends on what they store.
 
 mod full;
 mod manifest;
+pub mod runs;
 pub mod wal_backup;
 pub mod watermark;
 

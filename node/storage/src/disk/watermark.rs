@@ -18,6 +18,8 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -69,6 +71,8 @@ pub struct Watermark {
     /// The same content in another directory.
     copy_file: Option<File>,
     confirmed: Confirmed,
+    /// Its last write, for other threads.
+    synced: Arc<AtomicU64>,
     /// Index of the copy that was written last.
     copy: usize,
     sync_due_at: Instant,
@@ -128,12 +132,19 @@ impl Watermark {
         let copy_file = copy.map(open).transpose().map_err(failed)?;
         let confirmed = Confirmed { write: found, ..confirmed };
         let sync_due_at = Instant::now() + SYNC_INTERVAL;
-        let mut watermark = Self { dir: dir.to_owned(), file, copy_file, confirmed, copy: 0, sync_due_at };
+        let synced = Arc::new(AtomicU64::new(found));
+        let mut watermark = Self { dir: dir.to_owned(), file, copy_file, confirmed, synced, copy: 0, sync_due_at };
         // Both copies.
         let written = watermark.confirm_manifest().and_then(|()| watermark.write()).and_then(|()| watermark.write());
         written.map_err(failed)?;
         watermark.file.sync_all().and_then(|()| File::open(dir)?.sync_all()).map_err(failed)?;
         Ok(watermark)
+    }
+
+    /// Follows the number of the last synced write.
+    #[must_use]
+    pub fn synced(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.synced)
     }
 
     /// Records that a sync confirmed every write up to `write`.
@@ -142,6 +153,7 @@ impl Watermark {
             return Ok(());
         }
         self.confirmed.write = write;
+        self.synced.store(write, Ordering::SeqCst);
         unless_full(self.write())
     }
 

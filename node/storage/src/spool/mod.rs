@@ -71,6 +71,7 @@ pub use write::message_update::{DsnMessage, MessageUpdate, RecipientOutcome, Upd
 
 pub use db::record::cut;
 
+use crate::disk::runs::{Runs, RunsFile};
 use crate::disk::wal_backup::WalBackup;
 use crate::disk::watermark::{self, Watermark};
 use crate::sums::Sums;
@@ -88,6 +89,7 @@ pub struct Spool {
     ids: Arc<db::id::IdSource>,
     committer: Arc<Committer>,
     newest_at_start: Option<MessageId>,
+    runs: Arc<Runs>,
 }
 
 impl Spool {
@@ -116,6 +118,11 @@ impl Spool {
         let watermark = Watermark::open(dir, store.db.latest_sequence_number())?;
         wal_backup.remove();
         store.set_brought_apart(cluster_id)?;
+        let runs = RunsFile::read(dir);
+        if runs.has_gone_back() {
+            store.set_all_apart(posthouse_runtime::clock::now_ms())?;
+        }
+        let runs = Arc::new(runs.begin(dir, watermark.synced()));
         let (epoch, had_copies) = store.load_epoch()?;
         let state = Arc::new(SpoolState::new(epoch, had_copies));
         let (report, newest) = recovery::recover::recover(&store, &state.arrivals)?;
@@ -126,7 +133,13 @@ impl Spool {
         let wanted = Arc::clone(&state.upkeep_wanted);
         scope.spawn_until_ended(write::upkeep::run(Arc::downgrade(&store), Arc::downgrade(&state), wanted, limits));
         scope.spawn_until_ended(db::wal_prealloc::run(Arc::downgrade(&store)));
-        Ok((Self { store, state, ids, committer: Arc::new(committer), newest_at_start: newest }, report))
+        Ok((Self { store, state, ids, committer: Arc::new(committer), newest_at_start: newest, runs }, report))
+    }
+
+    /// Its history, by which other members notice an older copy.
+    #[must_use]
+    pub fn runs(&self) -> Arc<Runs> {
+        Arc::clone(&self.runs)
     }
 
     /// Second copies, and takeovers.

@@ -2,6 +2,7 @@
 //! have each other's new addresses: each call carries the caller's own, and each answer the leader's. A member that
 //! was removed while it was away learns it from the answers.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -30,6 +31,9 @@ pub(crate) async fn run(handle: RaftHandle) {
         round = if handle.is_in_contact(PATIENCE) { 0 } else { round.saturating_add(1) };
         let is_alone = round >= ALONE_FROM_ROUND;
         handle.note_removal(is_alone).await;
+        if round == 0 && handle.status().is_leader() {
+            handle.end_catch_up();
+        }
         if round > 0 {
             handle.search(is_alone).await;
             handle.note_removal(is_alone).await;
@@ -66,8 +70,10 @@ impl RaftHandle {
             let reply = peers.member_status(id, &address, name, DEADLINE).await?;
             Some((address, reply))
         });
+        let mut answers = BTreeMap::new();
         for (called, reply) in join_all(calls).await.into_iter().flatten() {
-            let pb::MemberStatusReply { id, address, leader, leader_address, .. } = reply;
+            let pb::MemberStatusReply { id, address, leader, leader_address, .. } = reply.clone();
+            answers.insert(id, reply);
             // Older versions do not report their own address.
             let address = if address.is_empty() { called } else { address };
             self.note_address(id, &address);
@@ -75,5 +81,7 @@ impl RaftHandle {
                 self.note_address(leader, &leader_address);
             }
         }
+        answers.remove(&self.node_id());
+        self.weigh_answers(&Vec::from_iter(answers.into_values()));
     }
 }

@@ -239,7 +239,7 @@ impl Peer for PeerService {
         self.admit_raft(&request, Claim { from, generation }, cluster_id)?;
         let message = request.into_inner();
         self.handle.note_address(message.from, &message.address);
-        if self.handle.must_catch_up() {
+        if !self.handle.may_vote_for(message.last_log.as_ref().map(codec::log_id)) {
             return Err(Status::unavailable(
                 "this member has lost log entries and grants no vote until it has them again",
             ));

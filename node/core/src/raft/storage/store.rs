@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use openraft::{AnyError, StorageIOError};
 use posthouse_policy::state::{CommandDecodeError, SnapshotError};
 use posthouse_storage::disk;
+use posthouse_storage::disk::runs::{Runs, RunsFile};
 use posthouse_storage::disk::wal_backup::WalBackup;
 use posthouse_storage::disk::watermark::{Watermark, WatermarkError, check_manifest};
 use rocksdb::{
@@ -169,6 +170,16 @@ impl Store {
                 Err(StoreError::Foreign { cluster_id: found.cluster_id, node_id: found.node_id })
             }
         }
+    }
+
+    /// Begins the run of a member. A store that has gone back in time may lack entries that it has acknowledged.
+    pub(crate) fn begin_run(&self) -> Result<Runs, StoreError> {
+        let runs = RunsFile::read(self.db.path());
+        if runs.has_gone_back() {
+            self.set_flag(MUST_CATCH_UP, true)?;
+        }
+        let synced = self.watermark.lock().unwrap_or_else(PoisonError::into_inner).synced();
+        Ok(runs.begin(self.db.path(), synced))
     }
 
     pub(crate) fn has_flag(&self, flag: &[u8]) -> Result<bool, StoreError> {

@@ -6,8 +6,8 @@ use std::path::Path;
 use posthouse_runtime::durable_file::{self, Access};
 use rocksdb::{IteratorMode, WriteBatch};
 
-use super::{COPY, CopyOwner, copy_key, copy_value, parse_copy_key, scan};
-use crate::spool::db::store::{META, Store};
+use super::{COPY, CopyOwner, DISPLACED_AT, GONE_BACK_AT, copy_key, copy_value, parse_copy_key, scan};
+use crate::spool::db::store::{META, Store, id_of, key};
 use crate::spool::recovery::recover::scan_options;
 use crate::spool::{FIRST_EPOCH, MessageId, MessageRecord, SpoolError};
 
@@ -62,7 +62,8 @@ impl Store {
         let mut batch = WriteBatch::default();
         if has_left {
             self.set_copies_apart(before.unwrap_or(0), is_same_cluster)?;
-            self.set_messages_apart()?;
+            // With a failed disk, others may have got also the messages that have no copy.
+            self.set_messages_apart(self.load(HAD_COPIES)?.is_some())?;
             OF_ONE_MEMBERSHIP.iter().for_each(|key| batch.delete(key));
         } else if before.is_some() && cluster.is_some() {
             return Ok(());
@@ -76,15 +77,33 @@ impl Store {
         }
     }
 
-    fn set_messages_apart(&self) -> Result<(), SpoolError> {
-        let (meta, had_copies) = (self.family(META)?, self.load(HAD_COPIES)?.is_some());
+    /// For a spool that has gone back in time. Each of its messages and copies may have ended since, so all become
+    /// leftovers. The spool gets a new id, so that another node takes over the messages that it lacks.
+    pub(in crate::spool) fn set_all_apart(&self, now_ms: i64) -> Result<(), SpoolError> {
+        self.set_copies_apart(self.node_id, true)?;
+        self.set_messages_apart(true)?;
+
+        // The clock may be behind these messages.
+        let newest = self.db.iterator_opt(IteratorMode::End, scan(COPY, MessageId(0))).next();
+        let newest = newest.transpose().map_err(|error| self.unreadable(&error))?;
+        let newest = newest.and_then(|(stored, _)| id_of(stored.get(1..)?)).unwrap_or(MessageId(0));
+        let moment = key(MessageId::first_at(now_ms).max(MessageId(newest.0.saturating_add(1))));
+        let mut batch = WriteBatch::default();
+        batch.put(GONE_BACK_AT, moment);
+        batch.put(DISPLACED_AT, moment);
+        batch.delete(SPOOL_ID);
+        self.write(batch, true)
+    }
+
+    /// `with_uncopied`: also the messages that were accepted without a copy.
+    fn set_messages_apart(&self, with_uncopied: bool) -> Result<(), SpoolError> {
+        let meta = self.family(META)?;
         for item in self.db.iterator_cf_opt(&meta, scan_options(), IteratorMode::Start) {
             let (stored, value) = item.map_err(|error| self.unreadable(&error))?;
             // `recover` finds damaged ones.
             let Ok(mut record) = MessageRecord::decode(&value) else { continue };
             let mut batch = WriteBatch::default();
-            // With a failed disk, others may have got also those that have no copy.
-            if record.wants_copy || had_copies {
+            if record.wants_copy || with_uncopied {
                 let owner = CopyOwner { node_id: record.owner, epoch: CopyOwner::BROUGHT };
                 batch.delete_cf(&meta, &stored);
                 batch.put(copy_key(record.id, owner), copy_value(record.length, record.chunks, &value));

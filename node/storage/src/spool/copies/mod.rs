@@ -42,6 +42,8 @@ const REPLACED: u8 = b'r';
 pub(super) const TRACKED_FROM: &[u8] = b"tracked from";
 /// The key of the id of the moment at which this spool took the place of another spool.
 const DISPLACED_AT: &[u8] = b"displaced at";
+/// The key of the id of the moment at which it was noticed that this spool had gone back in time.
+const GONE_BACK_AT: &[u8] = b"gone back at";
 /// Before the record of a copy: size and number of chunks of the message.
 const HEAD_BYTES: usize = 12;
 
@@ -61,7 +63,7 @@ impl CopyOwner {
     /// Copies from another cluster. No member has this id.
     pub const FOREIGN: Self = Self { node_id: 0, epoch: super::FIRST_EPOCH };
 
-    /// Whether these messages come from an earlier membership of this machine.
+    /// Whether these messages come from an earlier membership of this machine, or from an older copy of its spool.
     #[must_use]
     pub fn is_brought(self) -> bool {
         self.epoch == Self::BROUGHT
@@ -143,7 +145,7 @@ fn parse_copy(value: &[u8]) -> Option<(u64, u32, &[u8])> {
 /// Whether a key of the default column family belongs to another node's messages, or to this node's membership.
 pub(super) fn is_kept_for_others(stored: &[u8]) -> bool {
     matches!(stored.first(), Some(&COPY | &FINISHED | &REPLACED))
-        || [TRACKED_FROM, DISPLACED_AT].contains(&stored)
+        || [TRACKED_FROM, DISPLACED_AT, GONE_BACK_AT].contains(&stored)
         || membership::KEYS.contains(&stored)
 }
 

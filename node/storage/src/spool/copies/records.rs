@@ -7,7 +7,9 @@ use posthouse_policy::shadow::Receipt;
 use posthouse_runtime::shutdown::run_blocking;
 use rocksdb::{IteratorMode, ReadOptions};
 
-use super::{COPY, DISPLACED_AT, RecordKey, TRACKED_FROM, finished_key, parse_copy, parse_copy_key, prefix};
+use super::{
+    COPY, DISPLACED_AT, GONE_BACK_AT, RecordKey, TRACKED_FROM, finished_key, parse_copy, parse_copy_key, prefix,
+};
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::{META, Store, TRACKING, key, step_key};
 use crate::spool::tracking::{TrackingStatus, TrackingStep};
@@ -242,6 +244,14 @@ impl Copies<'_> {
     /// When the disk fails.
     pub async fn displaced_at(self) -> Result<MessageId, SpoolError> {
         self.load_id_at(DISPLACED_AT).await
+    }
+
+    /// The id of the moment at which it was last noticed that this spool had gone back in time; zero: never.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn gone_back_at(self) -> Result<MessageId, SpoolError> {
+        self.load_id_at(GONE_BACK_AT).await
     }
 
     /// For a node that replaces a member, whose spool had this id, or an id that is not known. Notes the moment, unless
