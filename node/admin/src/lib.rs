@@ -44,6 +44,7 @@ pub use context::alert_results::AlertResults;
 pub use context::front_reports::FrontReports;
 pub use context::last_backup::LastBackup;
 pub use context::{Context, ContextSlot};
+pub use messages::recorded_ends::clear_quarantine;
 pub use problem::carried;
 pub use service::AdminService;
 pub use service::console::new_console;

@@ -8,6 +8,7 @@ pub(super) mod queue_filter;
 pub(super) mod queue_rules;
 pub(super) mod queue_view;
 pub(super) mod quorum_wait;
+pub(super) mod recorded_ends;
 pub(super) mod resend;
 pub(crate) mod trace;
 mod trace_filter;

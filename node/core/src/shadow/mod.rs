@@ -12,6 +12,7 @@ mod leftovers;
 mod peer;
 mod placement;
 mod receiver;
+mod recent_ends;
 mod reconcile;
 mod sender;
 mod standing;

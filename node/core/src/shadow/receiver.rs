@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::recent_ends::RecentEnds;
 use super::wire::{self, MESSAGE_BYTES_MAX};
 use super::{Shadows, Shared};
 use crate::member_calls::{Admitting, calling_member};
@@ -229,12 +230,14 @@ async fn store(
     let (pending, mut stored) = mpsc::channel::<(u64, Stored)>(FRAMES_AT_ONCE);
     let (id, mut stream) = (shared.node_id(), FrameStream::new(owner));
     let receive = async move {
+        let mut recent_ends = RecentEnds::new(&shared.deps.spool);
         while let Ok(Some(frame)) = frames.message().await {
             let is_newest = shared.is_receiving(owner.node_id, connection);
             if !is_newest || !is_shadow_of(&shared.deps.raft.current_view().state, id, owner) {
                 return;
             }
             let (number, frame) = (frame.number, wire::read_frame(frame));
+            recent_ends.add(&frame.finished);
             // All of it: an end must not be stored without the report that takes its place.
             let is_refused = frame.has_new() && !shared.deps.spool.copies().has_room();
             let answer = match is_refused {
@@ -285,6 +288,7 @@ async fn store(
         while !shared.deps.spool.is_failing()
             && shared.deps.spool.hangs_for() < HANG_MAX
             && shared.is_receiving(owner.node_id, connection)
+            && is_shadow_of(&shared.deps.raft.current_view().state, id, owner)
         {
             tick(DISK_CHECK_INTERVAL).await;
         }

@@ -5,6 +5,7 @@
 
 pub(super) mod blocks;
 pub(super) mod counting;
+pub(super) mod ends;
 mod event_detail;
 pub(super) mod failed;
 #[cfg(test)]
@@ -297,13 +298,16 @@ pub(super) fn entry_bytes(stored: &[u8], value: &[u8]) -> u64 {
 }
 
 /// The events of one later change.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct TrackingStep {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) status: Option<TrackingStatus>,
     /// The message has not ended with this status, because it is kept.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_kept: bool,
+    /// Only in the journals, from the shadow: the message has ended, in a way that its owner may not have recorded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_ended: bool,
     /// [`MessageRecord::replacements`] with this status.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) replacements: Vec<MessageId>,

@@ -596,7 +596,10 @@ impl<'a> BatchBuilder<'a> {
     /// Adds events, and the status that the message has with this record.
     fn put_status(&mut self, record: &MessageRecord, events: Vec<TrackingEvent>) -> Result<(), SpoolError> {
         let (status, is_kept) = (Some(TrackingStatus::of(record)), record.kept_since_ms.is_some());
-        self.put_step(record.id, &TrackingStep { status, is_kept, replacements: record.replacements.clone(), events })
+        self.put_step(
+            record.id,
+            &TrackingStep { status, is_kept, is_ended: false, replacements: record.replacements.clone(), events },
+        )
     }
 
     fn put_tracking_step(
@@ -605,7 +608,7 @@ impl<'a> BatchBuilder<'a> {
         status: Option<TrackingStatus>,
         events: Vec<TrackingEvent>,
     ) -> Result<(), SpoolError> {
-        self.put_step(id, &TrackingStep { status, is_kept: false, replacements: Vec::new(), events })
+        self.put_step(id, &TrackingStep { status, events, ..TrackingStep::default() })
     }
 
     fn put_step(&mut self, id: MessageId, step: &TrackingStep) -> Result<(), SpoolError> {
