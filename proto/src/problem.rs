@@ -95,6 +95,7 @@ pub mod code {
     pub const NO_LEADER: &str = "PH-RAFT-001";
     pub const LEVEL: &str = "PH-RAFT-007";
     pub const ROUTE_NOT_FOUND: &str = "PH-ROUTE-001";
+    pub const LOSS_UNKNOWN: &str = "PH-TRACE-003";
     pub const NOT_KEPT: &str = "PH-SENT-004";
     pub const SETTING_NOT_FOUND: &str = "PH-SET-001";
     pub const SETTING_INVALID: &str = "PH-SET-002";
@@ -1511,6 +1512,13 @@ pub const ALL: &[ProblemCode] = &[
         "The delivery status is not valid.",
         "It is a word such as queued, deferred, delivered, failed or kept; --help lists all.",
         "posthousectl message trace --status failed",
+    ),
+    row(
+        "PH-TRACE-003",
+        Exit::Conflict,
+        "The lost messages cannot be listed now.",
+        "A message counts as lost only if every node has answered, and the node that is asked has all records.",
+        "Start or remove the nodes that do not answer, and try again.",
     ),
     row(
         "PH-UPGRADE-001",

@@ -185,6 +185,7 @@ words! {
         TakenOver = "taken_over",
         Purged = "purged",
         Exported = "exported",
+        Lost = "lost",
     }
 
     /// What a process is.

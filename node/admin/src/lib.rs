@@ -54,6 +54,7 @@ pub use status::divergence::STATE_DIFFERS;
 pub use status::expiry::publish_certificate_expiry;
 pub use status::jobs::Jobs;
 pub use status::losses::watch_losses;
+pub use status::missing::watch_missing;
 pub use verdict::{watch_alerts, watch_warnings};
 
 /// Makes the status of a failed call from exit code, stable code, and what failed, why, and how to fix it.

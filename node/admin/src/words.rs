@@ -47,6 +47,7 @@ pub(crate) fn event(kind: TrackingEventKind) -> MessageEvent {
         TrackingEventKind::Dsn => MessageEvent::Dsn,
         TrackingEventKind::Deleted => MessageEvent::Deleted,
         TrackingEventKind::Discarded => MessageEvent::Discarded,
+        TrackingEventKind::Lost => MessageEvent::Lost,
         TrackingEventKind::Held => MessageEvent::Held,
         TrackingEventKind::Released => MessageEvent::Released,
         TrackingEventKind::Redirected => MessageEvent::Redirected,

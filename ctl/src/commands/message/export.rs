@@ -287,6 +287,7 @@ fn words(message: &TracedMessage, event: &TraceEvent) -> (&'static str, &'static
         MessageEvent::Discarded => ("DROP", "ROUTING", "discarded"),
         MessageEvent::Exported => ("INFO", "ADMIN", "exported"),
         MessageEvent::Purged => ("DROP", "QUEUE", "purged"),
+        MessageEvent::Lost => ("FAIL", "ADMIN", "lost"),
         MessageEvent::Held => ("DEFER", "ADMIN", "held"),
         MessageEvent::TakenOver => ("RESUBMIT", "REDUNDANCY", "taken over"),
         _ => ("DEFER", "QUEUE", "other"),

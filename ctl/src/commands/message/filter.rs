@@ -27,10 +27,10 @@ impl TracedFlags {
         self.messages.is_empty() && self.status.is_none()
     }
 
-    /// Whether the filter has a time of its own, or means messages that are still stored, however old they are.
+    /// Whether the filter has a time of its own, or means messages that are still stored or are lost, however old they are.
     pub(super) fn needs_no_period(&self) -> bool {
-        use State::{Active, Deferred, Held, Kept, Queued, Ready, Retry};
-        matches!(self.status, Some(Ready | Retry | Active | Held | Queued | Deferred | Kept))
+        use State::{Active, Deferred, Held, Kept, Lost, Queued, Ready, Retry};
+        matches!(self.status, Some(Ready | Retry | Active | Held | Queued | Deferred | Kept | Lost))
             || self.messages.older_than.or(self.messages.younger_than).is_some()
     }
 

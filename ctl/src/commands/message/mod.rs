@@ -31,6 +31,8 @@ use filter::{SearchFlags, TracedFlags};
 
 /// Longer than tracking is kept.
 const EVER_SECS: u64 = 100 * 365 * 24 * 3600;
+/// The value of `--status` for lost messages.
+const LOST: &str = "lost";
 
 /// `message …`.
 #[derive(Debug, Subcommand)]
@@ -67,7 +69,7 @@ pub(crate) struct TraceArgs {
     messages: TracedFlags,
     #[command(flatten)]
     search: SearchFlags,
-    /// Accepted since: how long ago, or a time in the cluster's time_zone such as '2026-12-21 08:00' [default: 1d; with --id, an age, or messages that wait or are kept: any time]
+    /// Accepted since: how long ago, or a time in the cluster's time_zone such as '2026-12-21 08:00' [default: 1d; with --id, an age, or messages that wait, are kept or lost: any time]
     #[arg(long, value_name = "TIME", value_parser = parse::past)]
     since: Option<Timestamp>,
     /// Accepted before [default: now]
@@ -145,6 +147,9 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
         hint_at_refusals(&mut client, refused).await;
     }
     if console.out.format != Format::Json {
+        if messages.status == LOST && !found.messages.is_empty() {
+            output::note("no node has these messages; each may have been delivered in a gap of the records");
+        }
         note_gaps(&found.gaps);
     }
     note_arriving(&found.arriving);
@@ -236,6 +241,8 @@ fn table(messages: &[TracedMessage], filter: &LetterFilter) -> Rows {
         rows.feature("SUBJECT");
     } else if !filter.error.is_empty() {
         rows.feature("LAST REPLY");
+    } else if filter.status == LOST {
+        rows.feature("CLIENT");
     }
     for message in messages {
         rows.push([
@@ -277,6 +284,9 @@ fn status(message: &TracedMessage) -> Cell {
     let tone = match message.status() {
         _ if message.kept => return Cell::toned(Tone::Bad, format!("{word}, kept")),
         _ if !message.held_by.is_empty() => return Cell::toned(Tone::Warning, format!("{word}, held")),
+        MessageStatus::Unknown if message.events.iter().any(|event| event.event() == MessageEvent::Delivered) => {
+            return Cell::toned(Tone::Warning, format!("{word}, partly delivered"));
+        }
         MessageStatus::Delivered => Tone::Good,
         MessageStatus::Failed | MessageStatus::Partial => Tone::Bad,
         MessageStatus::Deferred | MessageStatus::Deleted | MessageStatus::Unknown => Tone::Warning,

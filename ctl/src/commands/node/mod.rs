@@ -98,7 +98,7 @@ pub(crate) struct AddArgs {
   posthousectl node accept-loss n1 --reason 'both disks were wiped'
 
 For \"messages of n1 may be lost\" in status, when the old disk is gone for good. Nothing is deleted: if the disk returns all
-the same, its messages are delivered or go to quarantine.")]
+the same, its messages are delivered or go to quarantine. To list them: posthousectl message trace --status lost")]
 pub(crate) struct AcceptLossArgs {
     /// Name of the node whose messages are lost
     #[arg(value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]

@@ -177,4 +177,6 @@ pub(in crate::commands) enum State {
     Deleted,
     /// by aliases, for all recipients
     Discarded,
+    /// no node has it, and no record has its end
+    Lost,
 }

@@ -1,6 +1,7 @@
 //! Requests about messages: the queues of all nodes, tracking, and sending again.
 
 pub(super) mod learned;
+pub(super) mod lost;
 pub(super) mod quarantine;
 pub(super) mod queue;
 pub(super) mod queue_export;

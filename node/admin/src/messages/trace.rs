@@ -20,6 +20,7 @@ use posthouse_storage::spool::{
 };
 use tonic::Status;
 
+use super::lost::{self, LOST};
 use super::tracking::messages;
 use crate::context::Context;
 use crate::input::ids;
@@ -33,6 +34,44 @@ use crate::words;
 
 /// Lists the newest matching messages of all nodes, or the next page.
 pub(crate) async fn trace(
+    context: &Arc<Context>,
+    actor: &Actor,
+    request: MessageTraceRequest,
+) -> Result<MessageTraceReply, Status> {
+    match request.letters.as_ref().is_some_and(|letters| letters.status == LOST) {
+        true => Box::pin(trace_lost(context, actor, request)).await,
+        false => trace_any(context, actor, request).await,
+    }
+}
+
+/// Finds the lost messages, and then traces their ids with the other conditions.
+async fn trace_lost(
+    context: &Arc<Context>,
+    actor: &Actor,
+    mut request: MessageTraceRequest,
+) -> Result<MessageTraceReply, Status> {
+    let letters = v1::LetterFilter { status: String::new(), ..request.letters.take().unwrap_or_default() };
+    let named = messages(context, actor, Some(&letters))?.ids;
+    let before = one(request.after.values().max().map_or("", String::as_str))?;
+    let (mut ids, has_more) = lost::newest(context, before).await?;
+    let oldest = ids.last().copied().filter(|_| has_more);
+    ids.retain(|id| named.is_empty() || named.contains(id));
+
+    let mut reply = MessageTraceReply::default();
+    if !ids.is_empty() {
+        let id = ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+        request.letters = Some(v1::LetterFilter { id, ..letters });
+        reply = trace_any(context, actor, request).await?;
+    }
+    if let Some(oldest) = oldest.filter(|_| reply.more.is_empty()) {
+        let view = context.view();
+        reply.more = view.state.members.values().map(|found| (found.value.name.clone(), oldest.to_string())).collect();
+        reply.back_to = rfc3339(oldest.made_at_ms());
+    }
+    Ok(reply)
+}
+
+async fn trace_any(
     context: &Arc<Context>,
     actor: &Actor,
     mut request: MessageTraceRequest,

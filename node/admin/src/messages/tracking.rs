@@ -9,6 +9,7 @@ use posthouse_proto::v1;
 use posthouse_storage::spool::{IdTest, TrackingFilter, TrackingStatus};
 use tonic::Status;
 
+use super::lost::LOST;
 use crate::context::Context;
 use crate::input::{ago, domain, ids, message_addresses, needs_new_nodes};
 use crate::peers::unknown_node;
@@ -43,11 +44,15 @@ pub(crate) fn messages(
     let status = match asked.status.as_str() {
         _ if waiting.is_some() => None,
         "" | KEPT => None,
+        LOST => {
+            let cause = "no node has them";
+            return Err(reject("PH-TRACE-002", "lost messages can only be listed by message trace", cause));
+        }
         word => Some(TrackingStatus::parse(word).ok_or_else(|| {
             reject(
                 "PH-TRACE-002",
                 format!("\"{word}\" is not a delivery status"),
-                "it is queued, deferred, delivered, partial, failed, kept, deleted, discarded, or a state of the queue",
+                "it is queued, deferred, delivered, partial, failed, kept, deleted, discarded, lost, or a state of the queue",
             )
         })?),
     };

@@ -1,5 +1,6 @@
-//! Messages that may be lost with a disk: its holder was dropped, too, or some had no second copy when it last answered.
-//! That is a mail risk until the disk is back or an administrator accepts the loss.
+//! Messages that may be lost with a disk: its holder was dropped, too, some had no second copy when it last answered, or
+//! the records have messages that no node has. That is a mail risk until the disk is back or an administrator accepts the
+//! loss.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +13,10 @@ use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::tick::tick;
 use tonic::Status;
 
+use super::missing;
 use crate::context::Context;
 use crate::context::seen_disks::Seen;
+use crate::messages::lost::give_up;
 use crate::peers::member_status::member_statuses;
 use crate::peers::others;
 use crate::problem::not_found;
@@ -51,7 +54,7 @@ pub async fn watch_losses(context: Arc<Context>, cluster_id: String) {
         // The record of the loss lets this node queue the messages that it has brought.
         let copies = (context.local_facts)().copies;
         if !copies.is_asking && copies.unclaimed == 0 {
-            let change = Change::SettleLosses { disks, is_accepted: false };
+            let change = Change::SettleLosses { disks, is_accepted: false, missing: Vec::new() };
             _ = context.raft.propose(context.raft.own_command(change)).await;
         }
     }
@@ -64,7 +67,30 @@ pub(crate) fn risks(
 ) -> Vec<Warning> {
     let present = answers.iter().flatten().filter_map(|answer| answer.copies.as_ref()?.evidence.as_ref());
     let is_back = |lost: &Lost| present.clone().any(|evidence| lost.is_on(&evidence.spool_id));
-    all(context, state).iter().filter(|lost| !is_back(lost)).map(Lost::risk).collect()
+    let missing = state.loss_search().map(|search| search.missing.messages.clone()).unwrap_or_default();
+    // The records know better than the last counts of a disk.
+    let disks = all(context, state).into_iter().filter(|lost| !is_back(lost) && !missing.contains_key(&lost.disk.name));
+    let mut risks: Vec<Warning> = disks.map(|lost| lost.risk()).collect();
+    risks.extend(missing.iter().map(|(name, messages)| missing_risk(name, *messages)));
+    risks
+}
+
+fn missing_risk(name: &str, messages: u64) -> Warning {
+    let cause = format!("the records have {} without an end that no node has", count(messages));
+    let list = command!("posthousectl message trace --status lost");
+    with_ways_out(lost_disk(name, cause, messages).remedy("to list devices, senders and recipients", list), name)
+}
+
+fn lost_disk(name: &str, cause: String, messages: u64) -> Warning {
+    mail_risk(WarningKind::LostDisk, format!("messages of {name} may be lost"), cause)
+        .about("node", name)
+        .messages(messages)
+}
+
+fn with_ways_out(warning: Warning, name: &str) -> Warning {
+    warning
+        .step(format!("if the old disk of {name} still exists, mount it and restart the node"))
+        .remedy("if it is gone", command!("posthousectl node accept-loss", name))
 }
 
 /// Accepts the losses of one node, or all losses.
@@ -75,14 +101,24 @@ pub(crate) async fn accept(
 ) -> Result<v1::WriteReply, Status> {
     // Another member may know of a disk that this node has never seen.
     member_statuses(context, &others(context)).await;
-    let disks = all(context, &context.view().state).into_iter().map(|lost| lost.disk);
-    let (disks, open): (Vec<Disk>, Vec<Disk>) =
-        disks.partition(|disk| request.node.is_empty() || disk.name == request.node);
+    let view = context.view();
+    let is_meant = |name: &String| request.node.is_empty() || *name == request.node;
+    let disks = all(context, &view.state).into_iter().map(|lost| lost.disk);
+    let (disks, other_disks): (Vec<Disk>, Vec<Disk>) = disks.partition(|disk| is_meant(&disk.name));
+    let found = view.state.loss_search().map(|search| search.missing.clone()).unwrap_or_default();
+    let (names, other_names): (Vec<String>, Vec<String>) = found.messages.keys().cloned().partition(is_meant);
     // A mistyped name must not pass for an accepted loss.
-    if disks.is_empty() && !open.is_empty() && context.view().state.member_named(&request.node).is_none() {
+    let is_open = !other_disks.is_empty() || !other_names.is_empty();
+    if disks.is_empty() && names.is_empty() && is_open && view.state.member_named(&request.node).is_none() {
         return Err(not_found(code::NODE_NOT_FOUND, "node", &request.node));
     }
-    write(context, actor, request.options, Change::SettleLosses { disks, is_accepted: true }, vec![]).await
+
+    let has_messages = !names.is_empty() && !actor.is_dry_run(request.options.as_ref());
+    let ids = if has_messages { missing::of_nodes(context, &found, &names).await } else { Vec::new() };
+    let change = Change::SettleLosses { disks, is_accepted: true, missing: names };
+    let reply = write(context, actor, request.options, change, vec![]).await?;
+    give_up(context, &ids, &actor.who).await;
+    Ok(reply)
 }
 
 /// Below the feature level, a loss could not be accepted.
@@ -131,10 +167,6 @@ impl Lost {
                 (format!("its disk was dropped, and up to {} had no second copy at {at}", count(single)), single)
             }
         };
-        mail_risk(WarningKind::LostDisk, format!("messages of {name} may be lost"), cause)
-            .about("node", name)
-            .messages(messages)
-            .step(format!("if the old disk of {name} still exists, mount it and restart the node"))
-            .remedy("if it is gone", command!("posthousectl node accept-loss", name))
+        with_ways_out(lost_disk(name, cause, messages), name)
     }
 }

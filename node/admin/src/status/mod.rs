@@ -14,6 +14,7 @@ pub(super) mod latency;
 pub(super) mod losses;
 pub(super) mod machines;
 pub(super) mod members;
+pub(super) mod missing;
 pub(super) mod names;
 mod pickup;
 pub(super) mod quorum;

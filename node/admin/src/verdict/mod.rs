@@ -24,7 +24,7 @@ use crate::cluster::obstacles::Findings;
 use crate::context::Context;
 use crate::status::risks::Survey;
 use crate::status::warnings::add_to;
-use crate::status::{causes, divergence, failures, fronts, losses, members};
+use crate::status::{causes, divergence, failures, fronts, losses, members, missing};
 use crate::{alerts, quotas};
 
 /// Without a delivery in this time, mail is not called flowing.
@@ -63,6 +63,9 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     let stopped = context.stopped_members(&newest.state, &answers);
     let mut of_copies = Findings::new(context, &newest.state, &answers).risks(status.healthy, &stopped);
     of_copies.extend(losses::risks(context, &newest.state, &answers));
+    if status.healthy {
+        of_copies.extend(missing::pending(&newest.state));
+    }
 
     let mut causes = causes::of_known_causes(&survey, of_copies);
     causes.retain(|cause| !is_planned_takeover(&survey, &stopped, cause));

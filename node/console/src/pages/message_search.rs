@@ -25,7 +25,7 @@ use crate::visit::{ROWS, Visit};
 /// No further round begins after this time. A round takes up to a second, so a search ends after about two.
 const LAST_ROUND: Duration = Duration::from_millis(1100);
 const REFUSED: &str = "refused";
-const STATES: [(&str, &str); 9] = [
+const STATES: [(&str, &str); 10] = [
     ("", "Any"),
     ("delivered", "Delivered"),
     ("queued", "Queued"),
@@ -34,6 +34,7 @@ const STATES: [(&str, &str); 9] = [
     ("failed", "Failed"),
     ("partial", "Partly failed"),
     ("kept", "Failed and kept"),
+    ("lost", "Lost with a disk"),
     (REFUSED, "Refused"),
 ];
 
@@ -99,8 +100,10 @@ impl Search {
             until.unwrap_or_else(Timestamp::now).checked_sub(SignedDuration::from_hours(24 * days)).unwrap_or_default();
         let (since, since_text) = match (since, until) {
             (Some(since), _) => (Some(since), params.owned("since")),
-            // A message that waits or is kept may be older than any period.
-            _ if matches!(filter.status.as_str(), "queued" | "held" | "deferred" | "kept") => (None, String::new()),
+            // A message that waits, is kept or lost may be older than any period.
+            _ if matches!(filter.status.as_str(), "queued" | "held" | "deferred" | "kept" | "lost") => {
+                (None, String::new())
+            }
             (None, Some(_)) => (Some(usual), written(usual)),
             (None, None) => (Some(usual), format!("{days}d")),
         };

@@ -443,7 +443,7 @@ impl Shared {
         is_member && self.deps.raft.state_age().confirmed_ago <= DELIVERY_LEASE
     }
 
-    fn other_members(&self, state: &ClusterState) -> Vec<Peer> {
+    pub(super) fn other_members(&self, state: &ClusterState) -> Vec<Peer> {
         state.members.keys().filter(|id| **id != self.node_id()).filter_map(|id| self.peer(*id)).collect()
     }
 

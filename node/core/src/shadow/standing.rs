@@ -9,10 +9,14 @@ use posthouse_proto::v1 as pb;
 use posthouse_storage::spool::{Examined, FoundRecord, MessageFate, MessageId, RecordKey, SpoolError};
 
 use super::peer::{Peer, within};
-use super::{Shared, wire};
+use super::{Shadows, Shared, wire};
 
 /// Time for holders to tell a successor which messages have ended. Mostly the lost node does not answer, and mail waits.
 const ENDS_WAIT: Duration = Duration::from_millis(300);
+
+/// Messages in one question whether a member knows them, and the time for its answer.
+const UNKNOWN_AT_ONCE: usize = 2_000;
+const UNKNOWN_WAIT: Duration = Duration::from_secs(10);
 
 /// What this node has of one message.
 pub(super) struct Own {
@@ -53,6 +57,33 @@ impl Answer {
                 standing.claim = known.claim(id.0, next);
             }
         }
+    }
+}
+
+impl Shadows {
+    /// The messages of which no member has a record or an end. A message that moves meanwhile may be among them.
+    ///
+    /// # Errors
+    /// The name of a member that does not answer.
+    pub async fn unknown_to_all(&self, ids: &[MessageId]) -> Result<Vec<MessageId>, String> {
+        let view = self.shared.deps.raft.current_view();
+        let mut unknown = Vec::new();
+        for page in ids.chunks(UNKNOWN_AT_ONCE) {
+            let own = self.shared.examine(&view.state, page.to_vec(), false).await;
+            let mut left: Vec<MessageId> =
+                own.iter().filter(|one| one.standing.claim == Claim::Nothing).map(|one| one.found.id).collect();
+            for peer in self.shared.other_members(&view.state) {
+                if left.is_empty() {
+                    break;
+                }
+                let name = peer.name.clone();
+                let answer = ask(&view.state, &mut vec![peer], (&left, false), UNKNOWN_WAIT).await.pop().ok_or(name)?;
+                let mut claims = answer.standings.iter().map(|standing| standing.claim);
+                left.retain(|_| claims.next() == Some(Claim::Nothing));
+            }
+            unknown.extend(left);
+        }
+        Ok(unknown)
     }
 }
 

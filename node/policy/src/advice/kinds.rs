@@ -110,6 +110,7 @@ kinds! {
     Takeover = AtRisk "takeover" "";
     Unproved = AtRisk "unproved" "";
     Uncounted = AtRisk "unproved" "uncounted";
+    Unsearched = AtRisk "unproved" "unsearched";
     Disk = AtRisk "disk" "";
     Cloned = AtRisk "clone" "";
 

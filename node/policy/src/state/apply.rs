@@ -22,7 +22,7 @@ use super::changes::shadow;
 use super::changes::sign_ins;
 use super::changes::{address_maps, administrators};
 use super::changes::{atomic, many_connectors, narrow};
-use super::changes::{dkim, fronts, losses};
+use super::changes::{dkim, fronts, losses, missing};
 use super::history;
 use super::kinds::{self, alerts, changes_of_rows, directories};
 use super::refusals::{denied, exists, invalid, missing_from, not_found, revision_moved, uninitialised};
@@ -100,6 +100,8 @@ pub fn apply(state: &mut ClusterState, command: &Command, revision: u64) -> Appl
             | Change::PutRefreshToken { .. }
             | Change::PutAccounts(_)
             | Change::SetFence { .. }
+            | Change::NoteLostData { .. }
+            | Change::NoteMissing { .. }
     );
     if !(is_routine && what.is_empty()) {
         touched.extend(record(state, command, revision, what));
@@ -220,7 +222,13 @@ impl Change {
                 _ => add_member(state, command, revision),
             },
             Self::AllowAgain { kind, name } => Ok(removed::allow_again(state, *kind, name)),
-            Self::SettleLosses { disks, is_accepted } => Ok(losses::settle(state, disks, *is_accepted)),
+            Self::SettleLosses { disks, is_accepted, missing } => {
+                Ok(losses::settle(state, disks, missing, *is_accepted))
+            }
+            Self::NoteLostData { node_id, has_gone_back } => {
+                Ok(missing::note_lost_data(state, revision, *node_id, *has_gone_back))
+            }
+            Self::NoteMissing { before, missing } => Ok(missing::note_missing(state, before, missing)),
             Self::UpdateMember { .. } => update_member(state, command, revision),
             Self::RemoveMember { name } => remove_member(state, command, revision, name),
             Self::SetMember { name, role, labels } => set_member(state, command, revision, name, *role, labels),
@@ -263,7 +271,9 @@ impl Change {
             Self::AddQueueRule { rule } => queue_rules::add(state, command, revision, rule),
             Self::CancelQueueRule { id } => queue_rules::cancel(state, command, *id),
             Self::SetSettings { values } => settings::set(state, command, revision, values),
-            Self::RaiseLevel { level, administrators } => Ok(raise_level(state, revision, *level, administrators)),
+            Self::RaiseLevel { level, administrators } => {
+                Ok(raise_level(state, command, revision, *level, administrators))
+            }
             Self::PutAuthority(new) => put_authority(state, revision, new),
             Self::PutAdministrator { create, administrator } => {
                 administrators::put(state, command, revision, *create, administrator)
@@ -387,9 +397,18 @@ fn init_cluster(state: &mut ClusterState, command: &Command, revision: u64, new:
 }
 
 /// A cluster that has the level already stays as it is.
-fn raise_level(state: &mut ClusterState, revision: u64, level: u32, administrators: &[Administrator]) -> Done {
+fn raise_level(
+    state: &mut ClusterState,
+    command: &Command,
+    revision: u64,
+    level: u32,
+    administrators: &[Administrator],
+) -> Done {
     let Some(facts) = state.facts.as_mut().filter(|facts| facts.level < level) else { return Done::default() };
-    Arc::make_mut(facts).level = level;
+    let before = std::mem::replace(&mut Arc::make_mut(facts).level, level);
+    if !Feature::LossSearch.is_in(before) {
+        missing::begin(state, command.at_ms);
+    }
     let mut done = one(ObjectKey::Facts, format!("raised the feature level to {level}"));
     for administrator in administrators {
         put(&mut state.administrators, revision, administrator.name.clone(), administrator.clone());

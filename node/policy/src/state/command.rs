@@ -10,6 +10,7 @@ use super::changes::authority::NewAuthority;
 use super::changes::dkim::DkimDomain;
 use super::changes::losses::Disk;
 use super::changes::many_connectors::ChangePart;
+use super::changes::missing::{LossSearch, Missing};
 use super::changes::refresh_token::RefreshToken;
 use super::changes::shadow::TakeoverReason;
 use super::changes::sign_ins::NewSignIn;
@@ -337,6 +338,19 @@ pub enum Change {
         disks: Vec<Disk>,
         /// By an administrator. Otherwise a disk with the messages is back.
         is_accepted: bool,
+        /// The nodes whose missing messages are accepted as lost. Feature level 5.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        missing: Vec<String>,
+    },
+    /// A node reports that its spool is new, or that its data have gone back in time. Feature level 5.
+    NoteLostData {
+        node_id: u64,
+        has_gone_back: bool,
+    },
+    /// The result of a search of the records, which began with the state `before`. Feature level 5.
+    NoteMissing {
+        before: LossSearch,
+        missing: Missing,
     },
     /// A front reports its current addresses.
     UpdateFront {

@@ -63,6 +63,8 @@ pub enum Feature {
     NotedDisabling,
     /// A rebuilt cluster has a random lineage, and skips node ids.
     Lineages,
+    /// After a lost disk, the records are searched for messages that no node has.
+    LossSearch,
 }
 
 impl Feature {
@@ -87,7 +89,7 @@ impl Feature {
             | Self::SharedLockouts
             | Self::WithdrawnRoles
             | Self::NotedDisabling => 4,
-            Self::Lineages => 5,
+            Self::Lineages | Self::LossSearch => 5,
         }
     }
 
@@ -231,7 +233,8 @@ impl Change {
             | Self::PutSignIn(_)
             | Self::EndSignIn { .. }
             | Self::NarrowAllowlistEntry { .. } => 3,
-            Self::SettleLosses { .. } => 4,
+            Self::SettleLosses { missing, .. } if missing.is_empty() => 4,
+            Self::SettleLosses { .. } | Self::NoteLostData { .. } | Self::NoteMissing { .. } => 5,
             Self::SetFence { .. } => 4,
         }
     }

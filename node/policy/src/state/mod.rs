@@ -38,6 +38,7 @@ pub use changes::dkim::{DkimDomain, DkimKey};
 pub use changes::losses::{Disk, Loss, Losses};
 pub use changes::many_connectors::{CONNECTORS_OF_CHANGE_MAX, ChangePart};
 pub use changes::members::VOTERS_MAX;
+pub use changes::missing::{LossSearch, Missing};
 pub use changes::queue_rules::{QUEUE_RULE_LASTS_MAX_MS, QUEUE_RULES_MAX};
 pub use changes::reach::Reach;
 pub use changes::refresh_token::RefreshToken;

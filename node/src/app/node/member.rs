@@ -352,6 +352,7 @@ impl Node {
         scope.spawn_until_ended(posthouse_admin::watch_clocks(Arc::clone(&context)));
         scope.spawn_until_ended(posthouse_admin::watch_copies(Arc::clone(&context), facts.copies.clone()));
         scope.spawn_until_ended(posthouse_admin::watch_losses(Arc::clone(&context), identity.cluster_id.clone()));
+        scope.spawn_until_ended(posthouse_admin::watch_missing(Arc::clone(&context)));
         scope.spawn_until_ended(posthouse_admin::clear_quarantine(Arc::clone(&context)));
         scope.spawn_until_ended(posthouse_admin::note_handed_over(Arc::clone(&context)));
         scope.spawn_until_ended(backup::daily(Arc::clone(&context), self.config.backup.clone(), facts.jobs.clone()));

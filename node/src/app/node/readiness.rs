@@ -10,11 +10,12 @@ use posthouse_admin::{Context, PushedReadiness, Restoration};
 use posthouse_core::health::{AgentState, Readiness, assess};
 use posthouse_core::inbound::{Admission, STATE_FRESH};
 use posthouse_core::raft::{ApplyProgress, HANG_AFTER};
-use posthouse_policy::state::{MemberState, OnQuorumLoss, Settings, StateAge};
+use posthouse_policy::state::{Change, Feature, MemberState, OnQuorumLoss, Settings, StateAge};
 use posthouse_proto::v1::{LargeClient, MailFacts};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_runtime::tick::{TICK, tick};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Node, REPLACED};
@@ -65,6 +66,12 @@ impl Node {
         };
         note(Some("the other nodes have not been asked yet".to_owned()), false);
         let (member, mut stuck_since, mut alone_since) = (Arc::clone(context), None, None);
+        let (reported, is_reported) = oneshot::channel();
+        let reporting = Arc::clone(context);
+        context.scope.spawn_until_ended(async move {
+            report_lost_data(&reporting).await;
+            let _ = reported.send(());
+        });
         context.scope.spawn_until_ended(async move {
             let mut stuck_at = Instant::now();
             while let Some(Restoration { reason, is_stuck, is_last_resort }) = member.restoration().await {
@@ -77,6 +84,10 @@ impl Node {
                 alone_since = is_last_resort.then(|| alone_since.unwrap_or_else(Instant::now));
                 note(Some(reason), alone_since.is_some_and(|since| since.elapsed() >= LAST_RESORT_AFTER));
                 tick(TICK).await;
+            }
+            // Before the node is ready, and the mark is gone.
+            if is_reported.await.is_err() {
+                return;
             }
             note(None, false);
             let dir = member.data_dir.clone();
@@ -239,6 +250,21 @@ impl Node {
         let serves =
             readiness.refuses().is_none() && self.disk.can_write() && self.pressure.shortage(Instant::now()).is_none();
         AgentState { draining, trouble: readiness.reason(), serves, weight_percent }
+    }
+}
+
+/// Has the records searched for the messages that this node's spool has lost. Waits for a quorum.
+async fn report_lost_data(context: &Context) {
+    let has_gone_back = context.raft.calls().witness().follows_return();
+    loop {
+        // The state here may be older than the feature level.
+        if context.raft.state_age().confirmed_ago <= STATE_FRESH {
+            let command = context.raft.own_command(Change::NoteLostData { node_id: context.node_id, has_gone_back });
+            if !context.view().state.has(Feature::LossSearch) || context.raft.propose(command).await.is_ok() {
+                return;
+            }
+        }
+        tick(TICK).await;
     }
 }
 

@@ -56,7 +56,7 @@ pub use recovery::repair::{RepairReport, has_room_for_repair, kept_by_repair, re
 pub use recovery::verify::VerifyReport;
 pub use tracking::blocks::{TrackingBlocks, TrackingItem};
 pub use tracking::counting::Via;
-pub use tracking::ends::recorded_ends;
+pub use tracking::ends::{OpenMessage, OpenPage, open_messages, recorded_ends};
 pub use tracking::failed::Failed;
 pub use tracking::journal_search::JournalSearch;
 pub use tracking::query::{Tracking, TrackingPage};

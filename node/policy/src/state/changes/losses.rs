@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::missing::{self, LossSearch};
 use super::shadow::{ShadowAssignment, change_all};
 use crate::state::Feature;
 use crate::state::apply::{Done, one};
@@ -42,11 +43,14 @@ pub struct Losses {
     pub open: Vec<Loss>,
     /// Disks that are back, or whose loss was accepted.
     pub settled: Vec<Disk>,
+    /// Feature level 5.
+    #[serde(default, skip_serializing_if = "LossSearch::is_empty")]
+    pub search: LossSearch,
 }
 
 impl Losses {
     pub(in crate::state) fn is_empty(&self) -> bool {
-        self.open.is_empty() && self.settled.is_empty()
+        self.open.is_empty() && self.settled.is_empty() && self.search.is_empty()
     }
 }
 
@@ -101,6 +105,9 @@ pub(super) fn note_lost_disks(
         }
         touched.push(ObjectKey::Facts);
     }
+    if !disks.is_empty() {
+        touched.extend(missing::request_search(state, revision));
+    }
     touched
 }
 
@@ -129,18 +136,27 @@ fn note_in(state: &ClusterState, assignment: &mut ShadowAssignment, disk: &Disk,
     losses
 }
 
-/// Ends the losses of the messages of `disks`.
-pub(in crate::state) fn settle(state: &mut ClusterState, disks: &[Disk], is_accepted: bool) -> Done {
+/// Ends the losses of the messages of `disks`, and of the `missing` messages of some nodes.
+pub(in crate::state) fn settle(
+    state: &mut ClusterState,
+    disks: &[Disk],
+    missing: &[String],
+    is_accepted: bool,
+) -> Done {
+    let mut more = missing::accept(state, missing);
     let is_open = |disk: &&Disk| !state.is_settled(disk) || state.losses().any(|loss| loss.primary.is(disk));
     let disks: Vec<&Disk> = disks.iter().filter(is_open).collect();
-    let Some(facts) = state.facts.as_mut().filter(|_| !disks.is_empty()) else { return Done::default() };
-    let Losses { open, settled } = &mut Arc::make_mut(facts).losses;
+    let Some(facts) = state.facts.as_mut().filter(|_| !disks.is_empty() || !more.is_empty()) else {
+        return Done::default();
+    };
+    let Losses { open, settled, .. } = &mut Arc::make_mut(facts).losses;
     for disk in &disks {
         open.retain(|loss| !loss.primary.is(disk));
         settled.retain(|known| !known.is(disk));
         push(settled, (*disk).clone());
     }
-    let names = disks.iter().map(|disk| disk.name.as_str()).collect::<Vec<_>>().join(" and ");
+    more.retain(|name| disks.iter().all(|disk| disk.name != *name));
+    let names = disks.iter().map(|disk| disk.name.clone()).chain(more).collect::<Vec<_>>().join(" and ");
     let what = match is_accepted {
         true => format!("accepted the loss of the messages of {names}"),
         false => format!("a disk with the messages of {names} is back"),
@@ -238,7 +254,7 @@ mod tests {
     fn a_loss_is_settled_once() {
         let mut state = ring_after(Feature::Losses.level(), &[remove(1), remove(2)]);
         let disk = state.losses().next().unwrap().primary.clone();
-        let accept = Change::SettleLosses { disks: vec![disk.clone()], is_accepted: true };
+        let accept = Change::SettleLosses { disks: vec![disk.clone()], is_accepted: true, missing: vec![] };
         assert!(matches!(run(&mut state, 50, accept.clone()), Outcome::Applied { changed: true, .. }));
         assert!(state.losses().next().is_none() && state.is_settled(&disk));
         assert_eq!(state.audit[&50].what, "accepted the loss of the messages of n1");

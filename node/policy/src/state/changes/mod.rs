@@ -11,6 +11,7 @@ pub(super) mod fronts;
 pub(super) mod losses;
 pub(super) mod many_connectors;
 pub(super) mod members;
+pub(super) mod missing;
 pub(super) mod narrow;
 pub(super) mod queue_rules;
 pub(super) mod reach;

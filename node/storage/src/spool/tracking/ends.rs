@@ -2,18 +2,44 @@
 //! proves nothing, because they lag and have gaps.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::PoisonError;
+
+use posthouse_runtime::system::small_in_simulation;
 
 use super::blocks::{TrackingItem, items, second_of, unpack};
 use super::query::Tracking;
-use super::{TrackingStatus, TrackingStep};
-use crate::journal::{JournalError, JournalStore, Kind, time_key};
+use super::{TrackingEvent, TrackingEventKind, TrackingHead, TrackingStatus, TrackingStep};
+use crate::journal::{JournalError, JournalStore, Kind, Row, time_key};
 use crate::spool::MessageId;
 
-/// The number of the step that a shadow writes. The spool's own steps have smaller numbers.
+/// The numbers of the steps that only the journals have. The spool's own steps have smaller numbers.
 const ENDED_STEP: u64 = u64::MAX;
+const LOST_STEP: u64 = u64::MAX - 1;
+/// A page of open messages ends with the second in which it has read so many bytes.
+const PAGE_BYTES: usize = small_in_simulation(4 << 20, 16 << 10);
+/// How most last steps begin. It saves parsing them.
+const DELIVERED: &[u8] = br#"{"status":"delivered""#;
 /// How often the replacements of replacements are looked up.
 const REPLACED_TIMES_MAX: usize = 4;
+
+/// A message that was accepted, and of which the journals have no end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OpenMessage {
+    pub id: MessageId,
+    /// The node that accepted it.
+    pub node: String,
+    /// An administrator has accepted its loss.
+    pub is_given_up: bool,
+}
+
+/// The open messages of some seconds.
+#[derive(Debug, Default)]
+pub struct OpenPage {
+    pub messages: Vec<OpenMessage>,
+    /// The time at which the next page begins; `None` after the last.
+    pub next_ms: Option<i64>,
+}
 
 impl TrackingStep {
     fn is_end(&self) -> bool {
@@ -31,11 +57,82 @@ impl Tracking<'_> {
         }
     }
 
+    /// Records that an administrator has accepted the loss of these messages.
+    pub fn record_losses(self, ids: &[MessageId], at_ms: i64, by: &str) {
+        let node = self.spool.store.node_name.clone();
+        let event =
+            TrackingEvent { at_ms, event: TrackingEventKind::Lost, node, detail: by.to_owned(), ..Default::default() };
+        let step = TrackingStep { events: vec![event], ..Default::default() };
+        ids.iter().for_each(|id| self.add_to_journal(*id, LOST_STEP, &step));
+    }
+
     fn add_to_journal(self, id: MessageId, step: u64, content: &TrackingStep) {
         let json = serde_json::to_vec(content).unwrap_or_default();
         let mut blocks = self.spool.state.tracking_blocks.lock().unwrap_or_else(PoisonError::into_inner);
         blocks.add(TrackingItem { id, step, json: &json });
     }
+}
+
+/// The first page of the open messages whose ids were made in a period, in Unix milliseconds. Blocking.
+///
+/// # Errors
+/// When the disk fails.
+pub fn open_messages(store: &JournalStore, period: RangeInclusive<i64>) -> Result<OpenPage, JournalError> {
+    // Of the second in which the deletion has stopped, a head may be left without its end.
+    let replicas = store.replicas();
+    let deleted = replicas.values().filter_map(|replica| replica.deleted.get(&Kind::TRACKING));
+    let deleted_ms = deleted.map(|deleted| deleted.before_ms).max().unwrap_or(i64::MIN);
+    let [first, last] = [period.start(), period.end()].map(|at_ms| time_key(second_of(MessageId::first_at(*at_ms))));
+
+    let mut page = OpenPage::default();
+    let mut blocks: Vec<Row> = Vec::new();
+    let mut bytes = 0;
+    for row in store.scan(Kind::TRACKING, (&first, &last), false)? {
+        let row = row?;
+        if blocks.last().is_some_and(|last| last.at_ms != row.at_ms) {
+            page.messages.extend(open_in(&std::mem::take(&mut blocks)));
+            if bytes >= PAGE_BYTES {
+                page.next_ms = Some(row.at_ms);
+                break;
+            }
+        }
+        bytes += row.value().len();
+        if row.at_ms > deleted_ms {
+            blocks.push(row);
+        }
+    }
+    page.messages.extend(open_in(&blocks));
+    page.messages.retain(|message| period.contains(&message.id.made_at_ms()));
+    Ok(page)
+}
+
+/// The open messages in all blocks of one second.
+fn open_in(blocks: &[Row]) -> Vec<OpenMessage> {
+    let blocks: Vec<_> = blocks.iter().map(|block| unpack(block.value())).collect();
+    let mut heads = BTreeMap::new();
+    let mut ended = Vec::new();
+    let mut given_up = BTreeSet::new();
+    let is_end = |json: &[u8]| {
+        json.starts_with(DELIVERED) || serde_json::from_slice(json).is_ok_and(|step: TrackingStep| step.is_end())
+    };
+    for item in blocks.iter().flat_map(|block| items(block)) {
+        match item.step {
+            0 => _ = heads.insert(item.id, item.json),
+            LOST_STEP => _ = given_up.insert(item.id),
+            _ if is_end(item.json) => ended.push(item.id),
+            _ => {}
+        }
+    }
+    for id in ended {
+        heads.remove(&id);
+    }
+
+    let open = |(id, json)| {
+        // A message without recipients was discarded when it was accepted.
+        let head = serde_json::from_slice::<TrackingHead<'_>>(json).ok().filter(|head| !head.recipients.is_empty())?;
+        Some(OpenMessage { id, node: head.node.into_owned(), is_given_up: given_up.contains(&id) })
+    };
+    heads.into_iter().filter_map(open).collect()
 }
 
 /// Which of these messages have ended, so that no record of them is needed. A report or a new message that has taken

@@ -228,6 +228,8 @@ pub enum TrackingEventKind {
     Exported,
     /// An alias discards a recipient.
     Discarded,
+    /// No node has it, and an administrator has accepted that. Only in the journals.
+    Lost,
 }
 
 impl TrackingEventKind {
@@ -252,6 +254,7 @@ impl TrackingEventKind {
             Self::TakenOver => "taken_over",
             Self::Purged => "purged",
             Self::Exported => "exported",
+            Self::Lost => "lost",
         }
     }
 
