@@ -2,12 +2,14 @@
 //! its messages. Counts never enter the Raft log, so each node keeps a file, and members tell each other of gone disks.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use posthouse_policy::state::{ClusterState, Disk, MemberState};
 use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::durable_file::{self, Access};
 use posthouse_runtime::shutdown::run_blocking;
 use serde::{Deserialize, Serialize};
@@ -19,6 +21,8 @@ const REMEMBERED_MS: i64 = 7 * 24 * 3600 * 1000;
 /// For so long the word of an active node counts that it has stopped with all copies made. After that it may have started
 /// again without contact to the others, and accepted mail.
 pub(crate) const STOP_MAX: Duration = Duration::from_secs(30 * 60);
+/// Members ask each other every five seconds, so a shorter time without an answer is no silence.
+const SILENCE_MIN_MS: i64 = 15_000;
 
 /// The disks that this node knows of.
 #[derive(Debug, Default)]
@@ -44,6 +48,15 @@ pub(crate) struct Seen {
     /// Its member was stopping, and other disks had all its messages.
     #[serde(default)]
     has_stopped_whole: bool,
+    /// Its member was drained, and so accepted no mail.
+    #[serde(default)]
+    is_drained: bool,
+    /// When a node first saw that the cluster had dropped it. `None` also if no node has seen that happen.
+    #[serde(default)]
+    gone_ms: Option<i64>,
+    /// This process has seen it as the disk of a member.
+    #[serde(skip)]
+    was_present: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -62,7 +75,7 @@ pub(crate) fn told(node: u64, name: &str, evidence: &v1::CopyEvidence, at_ms: i6
         at_ms,
         messages: *messages,
         single: *single,
-        has_stopped_whole: false,
+        ..v1::SeenDisk::default()
     }
 }
 
@@ -93,7 +106,9 @@ impl SeenDisks {
 
     /// The disks that the cluster no longer has.
     pub(crate) fn gone(&self, state: &ClusterState) -> Vec<Seen> {
-        self.lock().disks.iter().filter(|seen| seen.is_gone(state)).cloned().collect()
+        let mut registry = self.lock();
+        registry.follow(state, now_ms());
+        registry.disks.iter().filter(|seen| seen.is_gone(state)).cloned().collect()
     }
 
     /// The members whose last word was that they have stopped with all copies made, and when. A drained node accepts no
@@ -123,7 +138,8 @@ impl SeenDisks {
             let mut registry = self.lock();
             let is_needed = |seen: &Seen| {
                 let has_loss = seen.single > 0 || state.losses().any(|loss| loss.primary.is(&seen.disk));
-                !state.is_settled(&seen.disk) && (has_loss || now_ms.saturating_sub(seen.at_ms) < REMEMBERED_MS)
+                !state.is_settled(&seen.disk)
+                    && (has_loss || now_ms.saturating_sub(seen.gone_ms.unwrap_or(seen.at_ms)) < REMEMBERED_MS)
             };
             registry.disks.retain(|seen| !seen.is_gone(state) || is_needed(seen));
             if !std::mem::take(&mut registry.is_unsaved) {
@@ -143,6 +159,21 @@ impl SeenDisks {
 }
 
 impl Registry {
+    /// Notes which members are drained, and when their disks go.
+    fn follow(&mut self, state: &ClusterState, now_ms: i64) {
+        for seen in &mut self.disks {
+            let member = state.members.get(&seen.disk.node_id).filter(|_| !seen.is_replaced);
+            let before = (seen.is_drained, seen.gone_ms);
+            match member {
+                Some(found) => (seen.is_drained, seen.gone_ms) = (found.value.state == MemberState::Draining, None),
+                None if seen.was_present => _ = seen.gone_ms.get_or_insert(now_ms),
+                None => {}
+            }
+            seen.was_present = member.is_some();
+            self.is_unsaved |= before != (seen.is_drained, seen.gone_ms);
+        }
+    }
+
     /// Keeps the newer of two answers about a disk.
     fn merge(&mut self, seen: Seen) {
         match self.disks.iter_mut().find(|known| known.disk.is(&seen.disk)) {
@@ -150,7 +181,10 @@ impl Registry {
             Some(known) => {
                 self.is_unsaved |= (known.messages, known.single, known.has_stopped_whole)
                     != (seen.messages, seen.single, seen.has_stopped_whole);
-                *known = Seen { is_replaced: known.is_replaced, ..seen };
+                let Seen { is_replaced, was_present, .. } = *known;
+                let is_drained = known.is_drained || seen.is_drained;
+                let gone_ms = known.gone_ms.into_iter().chain(seen.gone_ms).min();
+                *known = Seen { is_replaced, is_drained, gone_ms, was_present, ..seen };
             }
             None => {
                 self.disks.sort_by_key(|known| std::cmp::Reverse(known.at_ms));
@@ -164,13 +198,24 @@ impl Registry {
 
 impl Seen {
     fn of(told: v1::SeenDisk, is_replaced: bool) -> Self {
-        let v1::SeenDisk { node, name, spool_id, at_ms, messages, single, has_stopped_whole } = told;
-        Self { disk: Disk { node_id: node, name, spool_id }, at_ms, messages, single, is_replaced, has_stopped_whole }
+        let v1::SeenDisk { node, name, spool_id, at_ms, messages, single, has_stopped_whole, is_drained, gone_ms } =
+            told;
+        let disk = Disk { node_id: node, name, spool_id };
+        Self { disk, at_ms, messages, single, is_replaced, has_stopped_whole, is_drained, gone_ms, was_present: false }
     }
 
     pub(crate) fn out(self) -> v1::SeenDisk {
-        let Self { disk: Disk { node_id, name, spool_id }, at_ms, messages, single, has_stopped_whole, .. } = self;
-        v1::SeenDisk { node: node_id, name, spool_id, at_ms, messages, single, has_stopped_whole }
+        let Self { at_ms, messages, single, has_stopped_whole, is_drained, gone_ms, .. } = self;
+        let Disk { node_id, name, spool_id } = self.disk;
+        v1::SeenDisk { node: node_id, name, spool_id, at_ms, messages, single, has_stopped_whole, is_drained, gone_ms }
+    }
+
+    /// The time between the last answer of a gone disk and its end, if its member may have accepted mail meanwhile.
+    pub(crate) fn unknown_period(&self) -> Option<Range<i64>> {
+        let period = self.at_ms..self.gone_ms?;
+        let length_ms = period.end.saturating_sub(period.start);
+        let was_off = self.has_stopped_whole && Duration::from_millis(length_ms.unsigned_abs()) < STOP_MAX;
+        (length_ms >= SILENCE_MIN_MS && !was_off && !self.is_drained).then_some(period)
     }
 
     fn is_gone(&self, state: &ClusterState) -> bool {
@@ -221,6 +266,27 @@ mod tests {
         assert!(disks.stopped(&state, 31 * 60_000).is_empty());
         disks.note(&answer(1, "a", 0, 200, vec![]));
         assert!(disks.stopped(&state, 90_000).is_empty());
+    }
+
+    #[test]
+    fn a_silent_disk_that_goes_leaves_an_unknown_period() {
+        let period = |silent_ms: i64, has_stopped_whole, is_drained| {
+            let told = v1::SeenDisk {
+                at_ms: 0,
+                has_stopped_whole,
+                is_drained,
+                gone_ms: Some(silent_ms),
+                ..Default::default()
+            };
+            Seen::of(told, true).unknown_period()
+        };
+        assert_eq!(period(60_000, false, false), Some(0..60_000));
+        assert_eq!(
+            [period(6_000, false, false), period(60_000, true, false), period(60_000, false, true)],
+            [None, None, None]
+        );
+        assert_eq!(period(3_600_000, true, false), Some(0..3_600_000), "it may have started again");
+        assert_eq!(Seen::of(v1::SeenDisk::default(), true).unknown_period(), None, "it went before the upgrade");
     }
 
     #[tokio::test]

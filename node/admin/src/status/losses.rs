@@ -1,6 +1,6 @@
 //! Messages that may be lost with a disk: its holder was dropped, too, some had no second copy when it last answered, or
 //! the records have messages that no node has. That is a mail risk until the disk is back or an administrator accepts the
-//! loss.
+//! loss. If nothing is known of the last time of a disk, that is a warning for a week.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,7 +60,7 @@ pub async fn watch_losses(context: Arc<Context>, cluster_id: String) {
     }
 }
 
-pub(crate) fn risks(
+pub(crate) fn warnings(
     context: &Context,
     state: &ClusterState,
     answers: &[Option<v1::MemberStatusReply>],
@@ -79,6 +79,16 @@ fn missing_risk(name: &str, messages: u64) -> Warning {
     let cause = format!("the records have {} without an end that no node has", count(messages));
     let list = command!("posthousectl message trace --status lost");
     with_ways_out(lost_disk(name, cause, messages).remedy("to list devices, senders and recipients", list), name)
+}
+
+fn unknown_period(seen: &Seen) -> Warning {
+    let (name, period) = (&seen.disk.name, seen.unknown_period().unwrap_or_default());
+    let summary = format!("nothing is known of {name} from {} to {}", rfc3339(period.start), rfc3339(period.end));
+    let cause = "its disk was dropped; if it ran without contact to the other nodes, mail that it accepted may be lost";
+    Warning::new(WarningKind::UnknownPeriod, summary)
+        .because(cause)
+        .about("node", name)
+        .remedy("if it was off, or its devices have sent again", command!("posthousectl node accept-loss", name))
 }
 
 fn lost_disk(name: &str, cause: String, messages: u64) -> Warning {
@@ -133,7 +143,8 @@ fn find(state: &ClusterState, gone: Vec<Seen>) -> Vec<Lost> {
         Lost { disk: loss.primary.clone(), loss: Some(loss.clone()), seen }
     };
     let mut found: Vec<Lost> = state.losses().map(with_holder).collect();
-    for seen in gone.into_iter().filter(|seen| seen.single > 0 && !state.is_settled(&seen.disk)) {
+    let may_lack = |seen: &Seen| seen.single > 0 || seen.unknown_period().is_some();
+    for seen in gone.into_iter().filter(|seen| may_lack(seen) && !state.is_settled(&seen.disk)) {
         if !found.iter().any(|lost| lost.disk.is(&seen.disk)) {
             found.push(Lost { disk: seen.disk.clone(), loss: None, seen: Some(seen) });
         }
@@ -161,6 +172,7 @@ impl Lost {
                 let cause = format!("its disk and the disk of {holder} with the copies were dropped by {at}; {known}");
                 (cause, seen.as_ref().map_or(0, |seen| seen.messages))
             }
+            (None, Some(seen)) if seen.single == 0 => return unknown_period(seen),
             (None, seen) => {
                 let (single, at_ms) = seen.as_ref().map_or((0, 0), |seen| (seen.single, seen.at_ms));
                 let at = rfc3339(at_ms);

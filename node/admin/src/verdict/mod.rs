@@ -62,7 +62,9 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     let newest = context.view();
     let stopped = context.stopped_members(&newest.state, &answers);
     let mut of_copies = Findings::new(context, &newest.state, &answers).risks(status.healthy, &stopped);
-    of_copies.extend(losses::risks(context, &newest.state, &answers));
+    let of_losses = losses::warnings(context, &newest.state, &answers).into_iter();
+    let (risks, unknown_periods): (Vec<_>, Vec<_>) = of_losses.partition(|one| one.kind.severity().is_mail_risk());
+    of_copies.extend(risks);
     if status.healthy {
         of_copies.extend(missing::pending(&newest.state));
     }
@@ -74,6 +76,7 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     warnings.extend(of_members);
     warnings.extend(failover::warnings(&status));
     warnings.extend(verdict.found);
+    warnings.extend(unknown_periods);
     warnings.extend(failures::warnings(&view.state, &answers));
     warnings.extend(quotas::warnings(context));
     warnings.extend(quotas::held_warning(&view.state, &answers));

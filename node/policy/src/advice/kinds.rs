@@ -125,6 +125,7 @@ kinds! {
     StatesDiffer = Warning "node" "states_differ";
     FrontSilent = Warning "front" "silent";
     SpoolRepaired = Warning "node" "spool_repaired";
+    UnknownPeriod = Warning "node" "unknown_period";
     GoneBack = Warning "node" "gone_back";
     RecordsUnwritten = Warning "node" "records_unwritten";
     RecordsSetAside = Warning "node" "records_set_aside";
