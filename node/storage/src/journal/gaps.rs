@@ -117,6 +117,7 @@ pub fn find_gaps(heads: &[&Head], members: &BTreeMap<String, Tail>, kind: Kind, 
             (None, Tail::Current(_)) => add(created_ms, i64::MAX, GapCause::Fetching),
         }
     }
+    gaps.extend(of_members_without_journal(heads, &removals));
     // After a restore no journal is older than the new disk, and nothing says which other nodes have lost their records.
     if let Some(oldest) = heads.iter().min_by_key(|head| head.began_ms) {
         let lost = |gap: &&mut Gap| matches!(gap.cause, GapCause::DiskReplaced | GapCause::RecordsLost);
@@ -124,4 +125,43 @@ pub fn find_gaps(heads: &[&Head], members: &BTreeMap<String, Tail>, kind: Kind, 
         gaps.iter_mut().filter(lost).filter(leading).for_each(|gap| gap.node.clear());
     }
     gaps
+}
+
+/// A member may have been replaced or removed before any node had its journal. The journals of its name do not show that.
+fn of_members_without_journal(heads: &[&Head], removals: &[(&String, &i64)]) -> Vec<Gap> {
+    let admissions: BTreeMap<_, _> = heads.iter().flat_map(|head| &head.admissions).collect();
+    let mut gaps = Vec::new();
+    for (id, (node, joined_ms)) in admissions {
+        if heads.iter().any(|head| head.node_id == *id && head.node == *node) {
+            continue;
+        }
+        let successors = heads.iter().filter(|head| head.node == *node && head.node_id > *id);
+        let replaced = successors.map(|head| (head.began_ms, GapCause::DiskReplaced));
+        let removed = removals.iter().filter(|(name, _)| *name == node).map(|(_, at_ms)| (**at_ms, GapCause::Removed));
+        let end = replaced.chain(removed).filter(|(at_ms, _)| at_ms > joined_ms).min();
+        gaps.extend(end.map(|(to_ms, cause)| Gap { node: node.clone(), from_ms: *joined_ms, to_ms, cause }));
+    }
+    gaps
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn head(node: &str, node_id: u64, began_ms: i64, complete_to_ms: i64) -> Head {
+        let (node, cause_before) = (node.to_owned(), GapCause::DiskReplaced);
+        Head { id: node_id, node, node_id, began_ms, complete_to_ms, cause_before, ..Head::default() }
+    }
+
+    #[test]
+    fn a_member_without_a_journal_is_a_gap() {
+        // n2 is removed at 100, joins as 3 at 200, and is replaced by 4 at 300.
+        let mut first = head("n1", 1, 0, 1_000);
+        first.removals.insert("n2".to_owned(), 100);
+        first.admissions = [(3, ("n2".to_owned(), 200)), (4, ("n2".to_owned(), 290))].into();
+        let heads = [&first, &head("n2", 2, 0, 100), &head("n2", 4, 300, 1_000)];
+        let members = [("n1".to_owned(), Tail::Current(1)), ("n2".to_owned(), Tail::Current(4))].into();
+        let gap = Gap { node: "n2".to_owned(), from_ms: 200, to_ms: 300, cause: GapCause::DiskReplaced };
+        assert_eq!(find_gaps(&heads, &members, Kind::TRACKING, 0), [gap]);
+    }
 }

@@ -39,6 +39,9 @@ pub struct Head {
     pub holes: BTreeMap<Kind, Vec<(i64, i64)>>,
     /// Other nodes, each with the time at which it was removed.
     pub removals: BTreeMap<String, i64>,
+    /// Other members that had no journal yet, by id: each with its name and the time at which it joined.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub admissions: BTreeMap<u64, (String, i64)>,
 }
 
 impl Head {

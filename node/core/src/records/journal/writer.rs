@@ -35,7 +35,7 @@ pub(super) struct Writer {
     unwritten: Option<(i64, Vec<Entry>)>,
     written_at: Instant,
     synced_position: u64,
-    /// Of the cluster state, at the last look for removed nodes.
+    /// Of the cluster state, at the last look at its members.
     revision: u64,
 }
 
@@ -80,7 +80,7 @@ async fn write_until_failure(journal: &Arc<Journal>) -> JournalError {
         let mut write = Box::pin(journal.change(|writer, journal| {
             look_at_disk(journal);
             journal.follow_zone();
-            writer.note_removals(journal);
+            writer.note_members(journal);
             gauge!(KEYS).set((writer.store.size(Kind::USAGE).0 + writer.store.size(Kind::LENIENCY).0) as f64);
             gauge!(BYTES).set(Kind::all().map(|kind| writer.store.size(kind).1).sum::<u64>() as f64);
             writer.write_if_stale(journal).and_then(|()| writer.sync())
@@ -235,8 +235,8 @@ impl Writer {
         Ok(entries)
     }
 
-    /// Notes when nodes were removed, because that ends their gaps and the history forgets it.
-    fn note_removals(&mut self, journal: &Journal) {
+    /// Notes when nodes have joined and were removed, because that begins and ends their gaps, and the history forgets it.
+    fn note_members(&mut self, journal: &Journal) {
         let view = journal.view();
         let seen = std::mem::replace(&mut self.revision, view.revision);
         if seen == view.revision {
@@ -244,6 +244,11 @@ impl Writer {
         }
         let (state, replicas) = (&view.state, self.store.replicas());
         let heads = || replicas.values().map(|replica| &replica.head);
+        for member in state.members.values().map(|found| &found.value) {
+            if !heads().any(|head| head.node_id == member.id || head.admissions.contains_key(&member.id)) {
+                self.head.admissions.insert(member.id, (member.name.clone(), member.joined_at_ms));
+            }
+        }
         let mut noted: BTreeSet<(String, i64)> = heads().flat_map(|head| head.removals.clone()).collect();
         for record in state.audit.values().rev().take_while(|record| record.revision > seen) {
             if let Some(AuditEvent::RemovedNode { name, .. }) = record.event()
