@@ -23,7 +23,13 @@ fn silent_and_moved_members_on_one_cluster() {
         cluster;
         silent_members_are_drained_and_reported,
         members_may_move_at_the_same_time,
+        a_moved_member_has_not_gone_back,
     }
+}
+
+fn a_moved_member_has_not_gone_back(cluster: &TestCluster) {
+    let status = cluster.own_ctl(0).line("status").1;
+    assert!(status.contains("n1") && !status.contains("gone back") && !status.contains("may be lost"), "{status}");
 }
 
 /// Drains, shows and resumes a node that does not answer.

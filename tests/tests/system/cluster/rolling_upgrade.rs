@@ -191,10 +191,10 @@ fn upgrade_under_load(old: &Path, level: u32) {
         }
         back.iter().for_each(|index| change_program(&mut cluster, *index, &new));
 
-        if level < 4 {
-            cluster.ctl.until_it_says("node upgrade-check", "posthousectl cluster upgrade finish");
-        }
+        cluster.ctl.until_it_says("node upgrade-check", "posthousectl cluster upgrade finish");
         cluster.ctl.ok(&["cluster", "upgrade", "finish"]);
+        let status = cluster.ctl.line("status").1;
+        assert!(!status.contains("gone back") && !status.contains("may be lost"), "after a downgrade: {status}");
         cluster.ctl.ok(&["node", "set", "n1", "--label", "site=north"]);
         until(SOON, "all members have the same state", || cluster.agrees().then_some(()));
         upgrade_front(&mut cluster, &new);

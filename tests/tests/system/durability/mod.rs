@@ -9,6 +9,7 @@ mod full_disks;
 mod kill_ledger;
 mod last_copies;
 mod power_cut;
+mod restored_machines;
 mod shadow;
 mod sick_starts;
 mod slow_links;

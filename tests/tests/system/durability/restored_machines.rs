@@ -1,0 +1,219 @@
+//! One, two and all three machines are put back to their snapshots. Each test prints its ledger: how many messages are
+//! lost, named as lost and delivered twice, and how many commands an administrator has needed.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::Duration;
+
+use posthouse_tests::cluster::{START, Stage, stop};
+use posthouse_tests::{Book, Device, NextHop, Outcome, TestCluster, until};
+use rustix::process::Signal;
+
+use super::last_copies::shadow_and_third;
+use super::shadow::{QUIET, cluster, load, until_copied, until_queues_are_empty};
+
+/// Its range is withdrawn after the snapshots.
+const OLD_DEVICE: &str = "127.0.42.7";
+/// All members know of a write, and have saved that.
+const WITNESSED: Duration = Duration::from_secs(5);
+
+/// Copies the data directories at one instant, while their nodes run.
+fn take_snapshots(cluster: &TestCluster, indexes: &[usize]) {
+    let processes = || indexes.iter().map(|index| cluster.procs[*index].as_ref().unwrap());
+    processes().for_each(|process| stop(process.pid()));
+    for dir in indexes.iter().map(|index| &cluster.nodes[*index].dir) {
+        assert!(
+            Command::new("cp").arg("-a").args([dir.join("data"), dir.join("snapshot")]).status().unwrap().success()
+        );
+    }
+    processes().for_each(|process| process.signal(Signal::CONT));
+    cluster.wait_healthy();
+    (0..3).for_each(|index| until_copied(cluster, index));
+}
+
+fn put_back(cluster: &mut TestCluster, indexes: &[usize]) {
+    indexes.iter().for_each(|index| cluster.kill_node(*index));
+    for dir in indexes.iter().map(|index| &cluster.nodes[*index].dir) {
+        std::fs::remove_dir_all(dir.join("data")).unwrap();
+        std::fs::rename(dir.join("snapshot"), dir.join("data")).unwrap();
+    }
+    indexes.iter().for_each(|index| cluster.restart_node(*index));
+}
+
+/// A cluster with a right to withdraw, whose first node has `count` messages that wait. Copies take their time, so no
+/// node is taken over while its snapshot is made.
+fn with_waiting(book: &Book, count: usize) -> (TestCluster, NextHop) {
+    let (cluster, hop) = cluster("require");
+    cluster.ctl.says(&format!("connector create old --template anonymous-relay --from {OLD_DEVICE}"), 0, &[]);
+    cluster.ctl.says("settings set shadow_takeover_secs=60", 0, &[]);
+    hop.greets(false);
+    load(&cluster, 0, book, "before").burst(1, count);
+    (cluster, hop)
+}
+
+/// After the snapshots, the old messages leave and the right is withdrawn. Then `count` new messages wait.
+fn go_on(cluster: &TestCluster, hop: &NextHop, before: &Book, after: &Book, count: usize) {
+    cluster.ctl.says("connector delete old --yes", 0, &[]);
+    hop.greets(true);
+    before.settle(hop, QUIET).demand_whole();
+    until_queues_are_empty(cluster);
+    hop.greets(false);
+    load(cluster, 0, after, "after").burst(1, count);
+    std::thread::sleep(WITNESSED);
+}
+
+fn relays_for_old_device(cluster: &TestCluster, index: usize) -> bool {
+    matches!(
+        Device::new(OLD_DEVICE, cluster.nodes[index].smtp).send("old-right", "a@partner.example"),
+        Outcome::Promised(_)
+    )
+}
+
+/// Waits until `status` says `part`. Until then, no node relays by the withdrawn right.
+fn until_status_says(cluster: &TestCluster, part: &str) -> String {
+    until(2 * START, &format!("status says {part:?}"), || {
+        assert!(!(0..3).any(|index| relays_for_old_device(cluster, index)), "a withdrawn right is back");
+        Some(cluster.ctl.line("status").1).filter(|text| text.contains(part))
+    })
+}
+
+fn until_all_is_well(cluster: &TestCluster) {
+    until(2 * START, "status --strict exits with 0", || (cluster.ctl.line("status --strict").0 == 0).then_some(()));
+    until_queues_are_empty(cluster);
+}
+
+/// The names of the messages that are listed as lost.
+fn named_as_lost(cluster: &TestCluster) -> BTreeSet<String> {
+    let list = cluster.ctl.json(&["message", "trace", "--status", "lost"]);
+    let name = |message: &serde_json::Value| {
+        message["message_id"].as_str().unwrap().trim_start_matches('<').split('@').next().unwrap().to_owned()
+    };
+    list["messages"].as_array().unwrap().iter().map(name).collect()
+}
+
+fn print_ledger(what: &str, cluster: &TestCluster, hop: &NextHop, after: &Book, commands: usize) {
+    let (account, named) = (after.account(hop), named_as_lost(cluster).len());
+    let (lost, twice) = (account.lost.len(), account.duplicates);
+    println!("RESTORED {what}: lost {lost}, named as lost {named}, twice {twice}, commands {commands}");
+}
+
+#[test]
+#[ignore = "extended: the simulation has it, and waits for witnesses take seconds"]
+fn one_restored_machine_catches_up_by_itself() {
+    let (before, after, deleted) = (Book::default(), Book::default(), Book::default());
+    let (mut cluster, hop) = with_waiting(&before, 10);
+    load(&cluster, 0, &deleted, "deleted").burst(1, 1);
+    let waiting = cluster.ctl.json(&["message", "trace", "--limit", "1"]);
+    let id = waiting["messages"][0]["id"].as_str().unwrap();
+    cluster.ctl.says("connector set printers --shadow off", 0, &[]);
+    load(&cluster, 0, &before, "single").burst(1, 3);
+    cluster.ctl.says("connector set printers --shadow require", 0, &[]);
+    take_snapshots(&cluster, &[0]);
+    cluster.ctl.says(&format!("queue delete --id {id} --yes"), 0, &[]);
+    go_on(&cluster, &hop, &before, &after, 10);
+
+    put_back(&mut cluster, &[0]);
+    hop.greets(true);
+    until_status_says(&cluster, "the data of n1 have gone back in time");
+    after.settle(&hop, QUIET).demand_whole();
+    until_all_is_well(&cluster);
+    print_ledger("one machine", &cluster, &hop, &after, 0);
+    assert_eq!((after.account(&hop).most, deleted.account(&hop).lost.len()), (1, 1));
+    assert!(named_as_lost(&cluster).is_empty() && !relays_for_old_device(&cluster, 0));
+    cluster.ctl.says("history list --all", 0, &["the data of n1 have gone back in time"]);
+}
+
+#[test]
+#[ignore = "extended: the simulation has it, and waits for witnesses take seconds"]
+fn the_third_machine_names_what_two_have_lost() {
+    let (before, after) = (Book::default(), Book::default());
+    let (mut cluster, hop) = with_waiting(&before, 10);
+    let (shadow, _) = shadow_and_third(&cluster);
+    take_snapshots(&cluster, &[0, shadow]);
+    go_on(&cluster, &hop, &before, &after, 10);
+
+    put_back(&mut cluster, &[0, shadow]);
+    hop.greets(true);
+    let status = until_status_says(&cluster, "the records have 10 messages");
+    assert!(status.contains("messages of n1 may be lost") && status.contains("These are most voters"), "{status}");
+    let list = cluster.ctl.says("message trace --status lost", 0, &["127.0.31.", "may have been delivered"]);
+    println!("{status}{list}");
+    assert_eq!(named_as_lost(&cluster), after.account(&hop).lost.into_iter().collect());
+    cluster.ctl.follow(&status, "accept-loss");
+    until_all_is_well(&cluster);
+    print_ledger("two machines", &cluster, &hop, &after, status.matches("accept-loss").count());
+    assert_eq!(before.account(&hop).most, 1);
+
+    // The next search finds the same messages, and raises no loss for them.
+    cluster.ctl.says("node remove n3 --move-queue --yes", 0, &[]);
+    until(START, "the search has ended", || (cluster.own_ctl(0).line("status --strict").0 == 0).then_some(()));
+    let lost = cluster.own_ctl(0).json(&["message", "trace", "--status", "lost"]);
+    let id = lost["messages"][9]["id"].as_str().unwrap();
+    cluster.own_ctl(0).says(&format!("message show {id}"), 0, &["lost"]);
+}
+
+#[test]
+#[ignore = "full: CI has two restored machines, and this as a story of the simulation"]
+fn machines_from_snapshots_seconds_apart_take_mail() {
+    let (before, after) = (Book::default(), Book::default());
+    let (mut cluster, hop) = with_waiting(&before, 10);
+    for index in 0..3 {
+        take_snapshots(&cluster, &[index]);
+        cluster.ctl.says(&format!("domain add after-{index}.example"), 0, &[]);
+        std::thread::sleep(WITNESSED);
+    }
+    go_on(&cluster, &hop, &before, &after, 10);
+
+    put_back(&mut cluster, &[0, 1, 2]);
+    hop.greets(true);
+    let status = cluster.ctl.until_it_says("status", "the data of n1 and n2 have gone back in time");
+    assert!(status.contains("These are most voters"), "{status}");
+    cluster.wait_healthy();
+    cluster.ctl.says("domain show after-1.example", 0, &[]);
+    until(START, "all members have the same state", || cluster.agrees().then_some(()));
+    (0..3).for_each(|index| until_copied(&cluster, index));
+    let later = Book::default();
+    (0..3).for_each(|index| _ = load(&cluster, index, &later, "later").burst(1, 1));
+    later.settle(&hop, QUIET).demand_whole();
+
+    let status = until(START, "the search has ended", || {
+        Some(cluster.ctl.line("status").1).filter(|text| !text.contains("has not ended"))
+    });
+    println!("{status}");
+    until_queues_are_empty(&cluster);
+    let commands = status.matches("accept-loss").count() + status.matches("quarantine list").count();
+    print_ledger("three machines, seconds apart", &cluster, &hop, &after, commands);
+}
+
+/// The limit: no machine has seen a later life of another.
+#[test]
+#[ignore = "full: CI has one and two restored machines"]
+fn machines_from_one_instant_go_on_from_there() {
+    let (before, after) = (Book::default(), Book::default());
+    let (mut cluster, hop) = with_waiting(&before, 10);
+    take_snapshots(&cluster, &[0, 1, 2]);
+    go_on(&cluster, &hop, &before, &after, 10);
+
+    put_back(&mut cluster, &[0, 1, 2]);
+    hop.greets(true);
+    until_all_is_well(&cluster);
+    print_ledger("three machines, one instant", &cluster, &hop, &after, 0);
+    assert_eq!(before.account(&hop).duplicates, 10);
+    assert!(!cluster.ctl.line("status").1.contains("gone back"));
+}
+
+#[test]
+#[ignore = "full: CI has the rule as a unit test"]
+fn a_silent_machine_with_a_new_disk_leaves_a_warning() {
+    let (mut cluster, _hop) = cluster("prefer");
+    // Each node has had the last word of the first.
+    (1..3).for_each(|index| _ = cluster.own_ctl(index).says("status", 0, &[]));
+    cluster.kill_node(0);
+    std::thread::sleep(Duration::from_secs(16));
+    cluster.replace_node(&Stage::loopback(), 0, "n1");
+    until_all_is_well(&cluster);
+    let status = cluster.ctl.says("status", 0, &["nothing is known of n1 from"]);
+    cluster.ctl.follow(&status, "accept-loss");
+    assert!(!cluster.ctl.line("status").1.contains("nothing is known"));
+}
