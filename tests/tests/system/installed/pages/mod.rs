@@ -3,6 +3,7 @@
 mod backup;
 mod migration;
 mod proxies;
+mod virtual_machines;
 
 use std::path::Path;
 
@@ -13,6 +14,7 @@ use posthouse_tests::{Device, Outcome, claims, needs, shells, until};
 use self::backup::{backups_restore_objects, empty_machines_are_restored};
 use self::migration::exchange_is_switched_off;
 use self::proxies::proxies_keep_the_address_of_a_device;
+use self::virtual_machines::{all_machines_are_restored, one_and_two_machines_are_restored};
 
 #[test]
 #[ignore = "full: CI has the API, backups, drains, imports and logins on loopback, and commands that parse"]
@@ -29,6 +31,18 @@ fn the_manual_runs_on_the_installed_site() {
         backups_restore_objects,
         empty_machines_are_restored,
         exchange_is_switched_off,
+    }
+}
+
+#[test]
+#[ignore = "full: CI has restored data directories on loopback, and commands that parse"]
+fn restored_machines_follow_their_page() {
+    let Some(mut site) = Site::start() else { return };
+    site.install();
+    claims! {
+        site;
+        one_and_two_machines_are_restored,
+        all_machines_are_restored,
     }
 }
 
