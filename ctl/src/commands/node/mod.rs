@@ -126,7 +126,9 @@ pub(crate) struct LeaveArgs {
   sudo posthousectl node deliver-alone
 
 Without a majority of nodes, messages with two copies wait, because another node might be delivering them. If you are sure
-that the other nodes are off, this machine delivers its own until it is restarted. To get a majority again: posthouse recover")]
+that the other nodes are off, this machine delivers its own, until it has a majority again or is restarted.
+
+If the other nodes are lost for good: posthouse recover")]
 pub(crate) struct DeliverAloneArgs {}
 
 /// Flags of `node drain`.

@@ -176,7 +176,9 @@ pub(crate) async fn deliver_alone(console: &Console, default_socket: &str) -> Re
     if console.out.format.is_json() {
         console.out.json("node-deliver-alone", &json!({"name": name}))?;
     } else {
-        output::text(&format!("{name} delivers its messages without a quorum until it is restarted\n"))?;
+        output::text(&format!(
+            "{name} delivers its messages without a quorum until it is restarted, or has a quorum again\n"
+        ))?;
     }
     Ok(Exit::Done)
 }

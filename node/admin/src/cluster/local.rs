@@ -21,7 +21,7 @@ pub trait Lifecycle: Send + Sync + 'static {
     async fn leave(&self, request: v1::LeaveClusterRequest) -> Result<v1::LeaveClusterReply, Status>;
     /// Drains this node, or resumes it, until the process ends.
     fn drain_here(&self, drained: bool) -> Result<(), Status>;
-    /// Delivers messages of which other nodes have copies without a quorum, until the process ends.
+    /// Delivers messages of which other nodes have copies without a quorum, until the next quorum or restart.
     fn deliver_alone(&self) -> Result<(), Status>;
 }
 

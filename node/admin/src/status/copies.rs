@@ -60,6 +60,7 @@ pub async fn watch_copies(context: Arc<Context>, report: CopyReport) {
         let has_quorum = has_delivery_lease(context.raft.state_age().confirmed_ago, is_voter, raft.voters.len());
         let cause = single_cause(&view.state, context.shadows.status(), has_quorum);
         latest.awaiting_quorum = if has_quorum { 0 } else { context.queue.count_awaiting_lease() };
+        latest.delivers_alone = context.shadows.delivers_alone();
         since = cause.map(|_| since.unwrap_or_else(Instant::now));
         latest.single_secs = since.map_or(0, |since| since.elapsed().as_secs());
         latest.cause = cause.map(String::from).unwrap_or_default();
@@ -191,6 +192,15 @@ pub(crate) fn takeovers(
         }
     });
     out.collect()
+}
+
+/// The warning about a node whose fencing an administrator has switched off.
+pub(super) fn delivers_alone(name: &str, copies: &v1::CopyStatus) -> Option<Warning> {
+    copies.delivers_alone.then(|| {
+        Warning::new(WarningKind::DeliversAlone, format!("{name} delivers without a quorum, after deliver-alone"))
+            .because("another node that runs may deliver the same messages; this ends with the next quorum")
+            .about("node", name)
+    })
 }
 
 /// `known` has the risks that the obstacles have given.

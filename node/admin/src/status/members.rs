@@ -69,6 +69,7 @@ pub(crate) async fn survey(
         warnings.extend(answered.mail.as_ref().and_then(|mail| machines::repaired_spool(&member.name, mail)));
         warnings.extend(answered.mail.iter().flat_map(|mail| machines::records(&member.name, mail)));
         warnings.extend(answered.mail.iter().flat_map(|mail| jobs::warnings(&member.name, mail)));
+        warnings.extend(answered.copies.as_ref().and_then(|status| copies::delivers_alone(&member.name, status)));
         warnings.extend(latency::warnings(&view.state, &answered));
         if member.role == MemberRole::Voter && !voter {
             warnings.push(warning(format!("{} does not vote yet: it copies the configuration", member.name)));

@@ -57,6 +57,7 @@ impl Shared {
         let now_ms = uptime_ms();
         let age = self.deps.raft.state_age().confirmed_ago;
         let (view, id) = (self.deps.raft.current_view(), self.node_id());
+        self.end_alone_after_quorum(now_ms, age);
         let epoch = view.state.epoch_of(id);
         if epoch > spool.copies().epoch() {
             // Another node has the messages of the epochs before.
@@ -82,7 +83,7 @@ impl Shared {
         }
         let status = self.deps.raft.status();
         let is_voter = status.voters.contains(&id);
-        let is_alone = self.is_alone.load(Ordering::SeqCst);
+        let is_alone = self.is_alone();
         if !may_others_have_copies || is_alone || has_delivery_lease(Duration::MAX, is_voter, status.voters.len()) {
             lease.set(ALWAYS);
         } else if view.state.is_fenced(id) {

@@ -5,6 +5,7 @@
 //! It never delivers a message. The queue asks it for the delivery lease before it ends one that another node may have.
 //! `docs/internals/replication.md` has the rules.
 
+mod alone;
 mod control;
 mod evidence;
 mod lease;
@@ -132,8 +133,8 @@ struct Shared {
     /// Set by a successor that asks for messages, if a failed disk keeps this node from learning of the takeover.
     asked_before: AtomicU64,
     hands_over: AtomicBool,
-    /// An administrator is sure that no other node delivers these messages.
-    is_alone: AtomicBool,
+    /// The uptime at which an administrator said that no other node delivers these messages.
+    alone_since_ms: Mutex<Option<u64>>,
     /// Messages may have come that the shadow does not have.
     compare_again: Notify,
     /// The newest connection of each node whose copies this one stores.
@@ -199,7 +200,7 @@ impl Shadows {
             gave_up_before: AtomicU64::new(posthouse_storage::spool::FIRST_EPOCH),
             asked_before: AtomicU64::new(0),
             hands_over: AtomicBool::new(false),
-            is_alone: AtomicBool::new(false),
+            alone_since_ms: Mutex::default(),
             compare_again: Notify::new(),
             receiving: Mutex::default(),
             large_clients: watch::Sender::default(),
@@ -261,15 +262,6 @@ impl Shadows {
     /// Moves all messages of this node to another one, as long as it is set.
     pub fn hand_over(&self, is_wanted: bool) {
         self.shared.hands_over.store(is_wanted, Ordering::Relaxed);
-    }
-}
-
-impl Shadows {
-    /// Delivers messages of which other nodes have copies without a quorum, until the process ends. What another node
-    /// has taken over by the state of the cluster stays with it.
-    pub fn deliver_alone(&self) {
-        tracing::warn!("an administrator lets this node deliver without a quorum, until it is restarted");
-        self.shared.is_alone.store(true, Ordering::SeqCst);
     }
 }
 

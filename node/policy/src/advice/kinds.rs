@@ -119,6 +119,7 @@ kinds! {
     NodeNotReady = Warning "node" "not_ready";
     NodeStopped = Warning "node" "stopped";
     NodeDrained = Warning "node" "drained";
+    DeliversAlone = Warning "node" "delivers_alone";
     FrontNotReady = Warning "front" "not_ready";
     FrontDrained = Warning "front" "drained";
     NoKeepalived = Warning "front" "keepalived";
