@@ -1079,6 +1079,13 @@ pub const ALL: &[ProblemCode] = &[
         "Start the node first: posthousectl status.",
     ),
     row(
+        "PH-NODE-022",
+        Exit::Conflict,
+        "The node does not deliver the copies of other nodes.",
+        "Beside a quorum they are taken over without a command. A node whose disk has failed or was replaced takes over nothing.",
+        "See what waits, and why: posthousectl status.",
+    ),
+    row(
         "PH-QUEUE-001",
         Exit::Invalid,
         "No filter was given.",

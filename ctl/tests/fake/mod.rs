@@ -239,4 +239,5 @@ service!(Local:
     leave_cluster(LeaveClusterRequest) -> LeaveClusterReply,
     drain_here(DrainHereRequest) -> LocalStatusReply,
     deliver_alone(DeliverAloneRequest) -> LocalStatusReply,
+    deliver_copies(DeliverCopiesRequest) -> DeliverCopiesReply,
 );

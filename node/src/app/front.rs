@@ -335,13 +335,11 @@ impl Lifecycle for Front {
     }
 
     fn deliver_alone(&self) -> Result<(), Status> {
-        Err(failure(
-            Exit::Invalid,
-            "PH-FRONT-015",
-            "a front delivers nothing",
-            "this is the local socket of a front",
-            "run it on a node",
-        ))
+        Err(delivers_nothing())
+    }
+
+    async fn deliver_copies(&self, _request: v1::DeliverCopiesRequest) -> Result<v1::DeliverCopiesReply, Status> {
+        Err(delivers_nothing())
     }
 
     async fn join(&self, request: v1::JoinClusterRequest) -> Result<v1::JoinClusterReply, Status> {
@@ -357,6 +355,11 @@ impl Lifecycle for Front {
         }
         self.keep_identity(bootstrap::ask_to_join(&request.token, &["front"], self.join_request()).await?).await
     }
+}
+
+fn delivers_nothing() -> Status {
+    let cause = "this is the local socket of a front";
+    failure(Exit::Invalid, "PH-FRONT-015", "a front delivers nothing", cause, "run it on a node")
 }
 
 impl ExchangePeers for Front {

@@ -1,6 +1,7 @@
 //! `node`: adds nodes to a cluster, and drains and resumes them without ending sessions.
 
 mod check;
+mod copies;
 mod move_queue;
 mod remove;
 mod state;
@@ -124,12 +125,20 @@ pub(crate) struct LeaveArgs {
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   sudo posthousectl node deliver-alone
+  sudo posthousectl node deliver-alone --with-copies
 
 Without a majority of nodes, messages with two copies wait, because another node might be delivering them. If you are sure
 that the other nodes are off, this machine delivers its own, until it has a majority again or is restarted.
 
+With --with-copies it also delivers the messages of the nodes that are off, as far as it has their copies. The command
+first shows how many these are, and what can arrive twice.
+
 If the other nodes are lost for good: posthouse recover")]
-pub(crate) struct DeliverAloneArgs {}
+pub(crate) struct DeliverAloneArgs {
+    /// Also deliver this machine's copies of the messages of nodes that do not answer
+    #[arg(long)]
+    with_copies: bool,
+}
 
 /// Flags of `node drain`.
 #[derive(Debug, Args)]
@@ -228,7 +237,8 @@ pub(crate) async fn run(command: NodeCommand, console: &Console) -> Result<Exit,
         NodeCommand::Allow(args) => allow_again::run(args, false, console).await,
         NodeCommand::Remove(args) => remove::run(args, console).await,
         NodeCommand::Leave(args) => local::leave(console, NODE_SOCKET, args.force).await,
-        NodeCommand::DeliverAlone(DeliverAloneArgs {}) => local::deliver_alone(console, NODE_SOCKET).await,
+        NodeCommand::DeliverAlone(DeliverAloneArgs { with_copies: true }) => copies::deliver(console).await,
+        NodeCommand::DeliverAlone(_) => local::deliver_alone(console, NODE_SOCKET).await,
         NodeCommand::UpgradeCheck => upgrade::check(console).await,
     }
 }

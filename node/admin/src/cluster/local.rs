@@ -23,6 +23,8 @@ pub trait Lifecycle: Send + Sync + 'static {
     fn drain_here(&self, drained: bool) -> Result<(), Status>;
     /// Delivers messages of which other nodes have copies without a quorum, until the next quorum or restart.
     fn deliver_alone(&self) -> Result<(), Status>;
+    /// The same, with its copies of the messages of silent nodes.
+    async fn deliver_copies(&self, request: v1::DeliverCopiesRequest) -> Result<v1::DeliverCopiesReply, Status>;
 }
 
 /// What a front answers the service that keeps keepalived's peers current.
@@ -120,6 +122,15 @@ impl<L: Lifecycle> Local for LocalService<L> {
         self.open(&request)?;
         self.lifecycle.deliver_alone()?;
         Ok(Response::new(self.lifecycle.local_status()))
+    }
+
+    async fn deliver_copies(
+        &self,
+        request: Request<v1::DeliverCopiesRequest>,
+    ) -> Result<Response<v1::DeliverCopiesReply>, Status> {
+        self.open(&request)?;
+        let lifecycle = Arc::clone(&self.lifecycle);
+        self.finish(async move { lifecycle.deliver_copies(request.into_inner()).await }).await
     }
 }
 

@@ -55,6 +55,10 @@ pub(crate) fn deliver_alone() -> CommandLine {
     command!("sudo posthousectl node deliver-alone")
 }
 
+pub(crate) fn deliver_copies() -> CommandLine {
+    command!("sudo posthousectl node deliver-alone --with-copies")
+}
+
 pub(crate) fn recover() -> CommandLine {
     command!("sudo posthouse recover")
 }

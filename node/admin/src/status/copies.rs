@@ -19,6 +19,7 @@ use super::risks::Survey;
 use crate::cluster::handed_over::has_handed_over;
 use crate::context::Context;
 use crate::context::seen_disks::Seen;
+use crate::messages::quorum_wait::deliver_copies;
 use crate::risk_words::{self, mail_risk, single_words, start_node, wait};
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -283,14 +284,19 @@ fn waiting_for(member: &v1::Member, survey: &Survey<'_>) -> Option<Warning> {
         };
         (format!("{} {} for {name}", risk_words::count(messages), wait(messages)), why.to_owned())
     } else if !member.reachable && !holders.is_empty() && holders.iter().all(is_silent) {
-        let names: Vec<String> = holders.into_iter().map(|id| state.node_name(id)).collect();
+        let names: Vec<String> = holders.iter().map(|id| state.node_name(*id)).collect();
         let why = format!("their copies are on {}, which does not answer either", names.join(" or "));
         (format!("any messages that {name} has wait for it"), why)
     } else {
         return None;
     };
     let risk = mail_risk(WarningKind::WaitsForNode, summary, why).about("node", name).messages(messages);
-    Some(risk.remedy(format!("on {name}"), start_node()))
+    let risk = risk.remedy(format!("on {name}"), start_node());
+    let survivor = holders.iter().find(|id| !is_silent(id)).filter(|_| !survey.has_quorum());
+    Some(match survivor {
+        Some(id) => risk.remedy(format!("if {name} is off for a while, on {}", state.node_name(*id)), deliver_copies()),
+        None => risk,
+    })
 }
 
 /// Messages that no queue has. `silent` are the members that do not answer.

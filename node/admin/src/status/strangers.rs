@@ -8,7 +8,7 @@ use posthouse_proto::v1;
 
 use super::names::has_no_address;
 use super::risks::Survey;
-use crate::messages::quorum_wait::{deliver_alone, recover};
+use crate::messages::quorum_wait::{deliver_alone, deliver_copies, recover};
 use crate::peers::strangers::Stranger;
 use crate::risk_words::{mail_risk, start_node};
 
@@ -64,13 +64,13 @@ pub(super) fn correct_remedies(members: &[v1::Member], risks: &mut [Warning]) {
     let silent: Vec<&v1::Member> = members.iter().filter(|member| !member.reachable).collect();
     let mut wrong = Vec::new();
     if !silent.is_empty() && silent.iter().all(|member| has_no_address(&member.address)) {
-        wrong.extend([start_node(), deliver_alone(), recover()]);
+        wrong.extend([start_node(), deliver_alone(), deliver_copies(), recover()]);
     }
     if !silent.is_empty() && silent.iter().all(|member| is_of_other_cluster(member) || member.has_other_disk) {
         wrong.push(start_node());
     }
     if members.iter().any(is_of_other_cluster) {
-        wrong.extend([deliver_alone(), recover()]);
+        wrong.extend([deliver_alone(), deliver_copies(), recover()]);
     }
     for risk in risks {
         risk.remedies.retain(|remedy| remedy.command.as_ref().is_none_or(|command| !wrong.contains(command)));

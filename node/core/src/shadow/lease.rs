@@ -8,11 +8,16 @@ use std::time::Duration;
 use posthouse_policy::shadow::{DELIVERY_LEASE, has_delivery_lease};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::tick::{TICK, tick_or_change};
+use tokio::time::Instant;
 
 use super::Shared;
 
 /// How often a node without a lease tries to get one.
 const INTERVAL: Duration = Duration::from_millis(100);
+/// After so long without a lease, an administrator may have let another node deliver this node's messages.
+const ASKS_AFTER_MS: u64 = 10_000;
+/// How long a node waits for the takeover of such messages. The node that has them proposes it within a second.
+const TAKEOVER_WAIT_MAX: Duration = Duration::from_secs(30);
 /// No other node can take over messages.
 const ALWAYS: u64 = u64::MAX;
 
@@ -43,15 +48,43 @@ impl Lease {
 /// Renews the lease.
 pub(super) async fn keep(shared: Arc<Shared>) {
     let mut views = shared.deps.raft.view();
+    // When this node last had its lease, or last asked whether another node has its messages.
+    let mut sure_ms: Option<u64> = None;
     loop {
-        shared.renew_lease().await;
+        let now_ms = uptime_ms();
+        let must_ask = sure_ms.is_none_or(|sure_ms| now_ms.saturating_sub(sure_ms) > ASKS_AFTER_MS);
+        if shared.renew_lease(must_ask).await == Renewal::AwaitsHolders {
+            shared.await_takeover_by_holder().await;
+            sure_ms = Some(uptime_ms());
+            continue;
+        }
+        if shared.deps.lease.is_valid() {
+            sure_ms = Some(now_ms);
+        }
         let period = if shared.deps.lease.is_valid() { TICK } else { INTERVAL };
         tick_or_change(period, &mut views).await;
     }
 }
 
+/// What has become of a renewal.
+#[derive(PartialEq, Eq)]
+enum Renewal {
+    /// The lease is what the state allows.
+    Done,
+    /// The state allows a lease, and the nodes with the copies must be asked first.
+    AwaitsHolders,
+}
+
 impl Shared {
-    async fn renew_lease(&self) {
+    /// Returns at once unless another node has queued its copies of this node's messages.
+    async fn await_takeover_by_holder(&self) {
+        let began = Instant::now();
+        while self.is_taken_by_holder().await && began.elapsed() < TAKEOVER_WAIT_MAX {
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    async fn renew_lease(&self, must_ask: bool) -> Renewal {
         let (lease, spool) = (&self.deps.lease, &self.deps.spool);
         // In this order: a pause between two lines makes the lease shorter, and the view is at least as new as its age.
         let now_ms = uptime_ms();
@@ -63,11 +96,11 @@ impl Shared {
             // Another node has the messages of the epochs before.
             lease.set(0);
             if spool.is_failing() {
-                return;
+                return Renewal::Done;
             }
             if let Err(error) = spool.copies().begin_epoch(epoch).await {
                 tracing::error!(%error, "a takeover of this node's messages could not be stored");
-                return;
+                return Renewal::Done;
             }
             self.note_change();
             tracing::warn!(epoch, "another node has taken over this node's messages");
@@ -79,11 +112,16 @@ impl Shared {
             || view.state.takeovers().any(|(_, takeover)| takeover.successor == id);
         let is_outdated = epoch > view.state.epoch_of(id) || self.deps.raft.calls().witness().has_gone_back();
         if self.is_resigned(&view.state) || !self.has_given_up(epoch) || is_outdated {
-            return lease.set(0);
+            lease.set(0);
+            return Renewal::Done;
         }
         let status = self.deps.raft.status();
         let is_voter = status.voters.contains(&id);
         let is_alone = self.is_alone();
+        if must_ask && may_others_have_copies && !is_alone && has_delivery_lease(age, is_voter, status.voters.len()) {
+            lease.set(0);
+            return Renewal::AwaitsHolders;
+        }
         if !may_others_have_copies || is_alone || has_delivery_lease(Duration::MAX, is_voter, status.voters.len()) {
             lease.set(ALWAYS);
         } else if view.state.is_fenced(id) {
@@ -96,6 +134,7 @@ impl Shared {
         if self.is_resigned(&view.state) {
             lease.set(0);
         }
+        Renewal::Done
     }
 }
 

@@ -438,7 +438,7 @@ impl Shared {
 
     /// Whether a quorum has just confirmed a state with this node as a member. An older state may lack members and
     /// assignments, and the members do not answer a removed node.
-    fn is_confirmed(&self) -> bool {
+    pub(super) fn is_confirmed(&self) -> bool {
         let is_member = self.deps.raft.current_view().state.members.contains_key(&self.node_id());
         is_member && self.deps.raft.state_age().confirmed_ago <= DELIVERY_LEASE
     }

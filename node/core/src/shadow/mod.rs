@@ -30,13 +30,14 @@ use posthouse_policy::state::{ClusterState, Command};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::tick::tick;
-use posthouse_storage::spool::{Spool, SpoolError};
+use posthouse_storage::spool::{CopyOwner, Spool, SpoolError};
 use tokio::sync::{Notify, watch};
 
 use crate::queue::QueueHandle;
 use crate::raft::RaftHandle;
 use crate::tls::Dialer;
 
+pub use alone::{CopiesToTake, TakeError};
 pub use evidence::EvidenceReader;
 pub use lease::Lease;
 pub use leftovers::Leftovers;
@@ -135,6 +136,8 @@ struct Shared {
     hands_over: AtomicBool,
     /// The uptime at which an administrator said that no other node delivers these messages.
     alone_since_ms: Mutex<Option<u64>>,
+    /// The nodes and epochs whose copies this node has queued without a quorum, until the state has their takeover.
+    taken_alone: watch::Sender<BTreeSet<CopyOwner>>,
     /// Messages may have come that the shadow does not have.
     compare_again: Notify,
     /// The newest connection of each node whose copies this one stores.
@@ -188,6 +191,7 @@ impl Shadows {
         if epoch > deps.spool.copies().epoch() {
             deps.spool.copies().begin_epoch(epoch).await?;
         }
+        let taken_alone = watch::Sender::new(deps.spool.copies().taken_alone().await?);
         let link = LinkFacts { answered_ms: AtomicU64::new(uptime_ms()), ..LinkFacts::default() };
         let shared = Arc::new(Shared {
             single_before,
@@ -201,6 +205,7 @@ impl Shadows {
             asked_before: AtomicU64::new(0),
             hands_over: AtomicBool::new(false),
             alone_since_ms: Mutex::default(),
+            taken_alone,
             compare_again: Notify::new(),
             receiving: Mutex::default(),
             large_clients: watch::Sender::default(),
@@ -210,6 +215,7 @@ impl Shadows {
             scope: scope.clone(),
         });
         scope.spawn_until_ended(lease::keep(Arc::clone(&shared)));
+        scope.spawn_until_ended(alone::propose_takeovers(Arc::clone(&shared)));
         scope.spawn_until_ended(control::expire(Arc::clone(&shared)));
         scope.spawn_until_ended(control::decide(Arc::clone(&shared)));
         scope.spawn_until_ended(control::watch_members(Arc::clone(&shared)));

@@ -11,7 +11,7 @@ use super::wire::MESSAGE_BYTES_MAX;
 use crate::member_calls::MemberChannel;
 
 /// Time in which a member that works answers a question without content.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// A member, on a connection of its own.
 #[derive(Clone)]

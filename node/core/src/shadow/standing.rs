@@ -175,6 +175,7 @@ impl Shared {
             standings: own.iter().map(|one| wire::standing(&one.standing, &one.found.replacements)).collect(),
             is_settled: self.leftovers().settled_under == Some(assignments),
             tracked_from,
+            taken_alone: self.taken_alone.borrow().iter().map(|owner| (owner.node_id, owner.epoch)).collect(),
         })
     }
 }

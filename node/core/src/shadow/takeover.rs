@@ -197,8 +197,20 @@ impl Shared {
         if deliverer_of(state, self.node_id(), primary, ended) != Some(self.node_id()) {
             return Ok(0);
         }
-        let (owner, from) = (CopyOwner { node_id: primary, epoch: ended }, state.node_name(primary));
-        let (copies, mut holders) = (self.deps.spool.copies(), self.other_holders(state, (primary, ended)));
+        let holders = self.other_holders(state, (primary, ended));
+        self.queue_copies(state, CopyOwner { node_id: primary, epoch: ended }, holders, epoch).await
+    }
+
+    /// Queues the copies of `owner` in this node's `epoch`, except those of messages that have ended on one of the
+    /// `holders`. Returns how many.
+    pub(super) async fn queue_copies(
+        &self,
+        state: &ClusterState,
+        owner: CopyOwner,
+        mut holders: Vec<Peer>,
+        epoch: u64,
+    ) -> Result<u64, SpoolError> {
+        let (copies, from) = (self.deps.spool.copies(), state.node_name(owner.node_id));
         let (mut adopted, mut after) = (0, Some(MessageId(0)));
         while let Some(first) = after {
             let (page, next) = copies.list(owner, first, PAGE_ENTRIES).await?;

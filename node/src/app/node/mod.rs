@@ -1,5 +1,6 @@
 //! Runs a node: starts the services of its configuration file, makes it a member on request, and drains it on a signal.
 
+mod alone;
 mod announce;
 mod clone;
 mod formation;
@@ -474,17 +475,14 @@ impl Lifecycle for Node {
     }
 
     fn deliver_alone(&self) -> Result<(), Status> {
-        let Some(context) = self.slot.get() else {
-            return Err(failure(
-                Exit::Conflict,
-                code::NO_CLUSTER,
-                "this node belongs to no cluster",
-                "it has no messages of one",
-                "posthousectl status",
-            ));
-        };
-        context.shadows.deliver_alone();
+        self.slot.get().ok_or_else(alone::no_cluster)?.shadows.deliver_alone();
         Ok(())
+    }
+
+    async fn deliver_copies(&self, request: v1::DeliverCopiesRequest) -> Result<v1::DeliverCopiesReply, Status> {
+        let _one_at_a_time = self.lifecycle.lock().await;
+        let context = self.slot.get().ok_or_else(alone::no_cluster)?;
+        alone::deliver_copies(context, request.dry_run).await
     }
 
     async fn leave(&self, request: v1::LeaveClusterRequest) -> Result<v1::LeaveClusterReply, Status> {

@@ -1,5 +1,6 @@
 //! What a spool knows about its node: its own id, the node's epoch, and the membership under which it was last opened.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
@@ -18,10 +19,12 @@ const HAD_COPIES: &[u8] = b"link";
 /// The keys of the node id and of the cluster's id with which the spool was last opened.
 const NODE_ID: &[u8] = b"node";
 const CLUSTER_ID: &[u8] = b"cluster";
+/// The key of the nodes and epochs whose copies this node has queued without a takeover: two numbers for each.
+const TAKEN_ALONE: &[u8] = b"taken alone";
 /// What a repair keeps.
-pub(super) const KEYS: [&[u8]; 4] = [EPOCH, HAD_COPIES, NODE_ID, CLUSTER_ID];
+pub(super) const KEYS: [&[u8]; 5] = [EPOCH, HAD_COPIES, NODE_ID, CLUSTER_ID, TAKEN_ALONE];
 /// Keys that belong to one membership. Only version 0.2.0 writes the last two.
-const OF_ONE_MEMBERSHIP: [&[u8]; 4] = [EPOCH, HAD_COPIES, b"offered", b"given"];
+const OF_ONE_MEMBERSHIP: [&[u8]; 5] = [EPOCH, HAD_COPIES, TAKEN_ALONE, b"offered", b"given"];
 /// The key of the spool's own id.
 const SPOOL_ID: &[u8] = b"id";
 const SPOOL_ID_BYTES: usize = 16;
@@ -149,6 +152,21 @@ impl Store {
 
     pub(super) fn save_had_copies(&self) -> Result<(), SpoolError> {
         self.save(HAD_COPIES, &[])
+    }
+
+    pub(super) fn load_taken_alone(&self) -> Result<BTreeSet<CopyOwner>, SpoolError> {
+        let stored = self.load(TAKEN_ALONE)?.unwrap_or_default();
+        let (owners, _) = stored.as_chunks().0.as_chunks();
+        let owner = |[node_id, epoch]: &[[u8; 8]; 2]| CopyOwner {
+            node_id: u64::from_be_bytes(*node_id),
+            epoch: u64::from_be_bytes(*epoch),
+        };
+        Ok(owners.iter().map(owner).collect())
+    }
+
+    pub(super) fn save_taken_alone(&self, owners: &BTreeSet<CopyOwner>) -> Result<(), SpoolError> {
+        let numbers = owners.iter().flat_map(|owner| [owner.node_id, owner.epoch]);
+        self.save(TAKEN_ALONE, &numbers.flat_map(u64::to_be_bytes).collect::<Vec<u8>>())
     }
 
     pub(in crate::spool) fn load_number(&self, key: &[u8]) -> Result<Option<u64>, SpoolError> {

@@ -1,7 +1,7 @@
 //! What the rest of the node does with copies: sends this node's messages to another one, stores those of others, and
 //! takes messages over.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -107,6 +107,24 @@ impl Copies<'_> {
             Ok(())
         })
         .await
+    }
+
+    /// The nodes and epochs whose copies this node has queued without a takeover.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn taken_alone(self) -> Result<BTreeSet<CopyOwner>, SpoolError> {
+        let store = Arc::clone(&self.spool.store);
+        run_blocking(move || store.load_taken_alone()).await
+    }
+
+    /// Replaces [`Self::taken_alone`]. Durable when this returns.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn set_taken_alone(self, owners: BTreeSet<CopyOwner>) -> Result<(), SpoolError> {
+        let store = Arc::clone(&self.spool.store);
+        run_blocking(move || store.save_taken_alone(&owners)).await
     }
 
     /// Whether another node ever had copies of these messages.
