@@ -9,6 +9,7 @@ pub(crate) mod failover;
 mod intake;
 mod pods;
 mod readiness;
+mod sites;
 #[cfg(test)]
 mod tests;
 
@@ -74,6 +75,7 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     let verdict = judge(&survey, causes, now_ms());
     let mut warnings = readiness::warnings(&survey);
     warnings.extend(of_members);
+    warnings.extend(sites::misplaced_copies(&survey, &stopped));
     warnings.extend(failover::warnings(&status));
     warnings.extend(verdict.found);
     warnings.extend(unknown_periods);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use posthouse_policy::shadow::{PrimaryFacts, SilenceWatch, primary_change, wants_copies};
+use posthouse_policy::shadow::{PrimaryFacts, SilenceWatch, mends_placement, primary_change, wants_copies};
 use posthouse_policy::state::{Change, ClusterState};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::tick::{TICK, tick, tick_or_change};
@@ -31,6 +31,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 const SEARCH_MAX: Duration = Duration::from_secs(10);
 /// A leader whose quorum has not answered for so long cannot tell who is silent.
 const QUORUM_SILENCE_MAX: Duration = Duration::from_millis(1_500);
+/// Room beyond the queue that a node must have which has refused copies, so that it does not refuse the next message.
+const ROOM_MARGIN_BYTES: u64 = 64 << 20;
 /// Heartbeats that a member must miss before it is fenced.
 const FENCE_HEARTBEATS: u32 = 4;
 
@@ -78,7 +80,7 @@ pub(super) async fn decide(shared: Arc<Shared>) {
                 is_complete: shared.is_complete(&view.state),
                 hands_over,
                 is_usable: &is_usable,
-                may_replace: &|other| placement.allows(other, Instant::now()),
+                may_replace: &|other| placement.allows(other, mends_placement(&view.state, id, other), Instant::now()),
             },
         );
         // The leader would give all messages back from a node that is down, and each turn leaves a takeover open.
@@ -108,7 +110,7 @@ pub(super) async fn decide(shared: Arc<Shared>) {
             let before = view.state.shadow_assignment(id).and_then(|assignment| assignment.shadow);
             let works = is_connected && !link.refuses.load(Ordering::Relaxed);
             match (before, next) {
-                (Some(_), Some(next)) if works && !shared.is_answering(next).await => {
+                (Some(_), Some(next)) if works && !shared.may_get_copies(&view.state, next, &placement).await => {
                     shared.avoid(next);
                     placement.note_silence(next, Instant::now());
                     continue;
@@ -161,6 +163,16 @@ impl CopiedMessages {
 }
 
 impl Shared {
+    /// Whether a node can replace a shadow that works.
+    async fn may_get_copies(&self, state: &ClusterState, id: u64, placement: &Placement) -> bool {
+        if !placement.must_show_room(id, Instant::now()) || !mends_placement(state, self.node_id(), id) {
+            return self.is_answering(id).await;
+        }
+        // Twice the queue, because another node may move its copies there at the same time.
+        let bytes = self.deps.spool.stats().bytes + self.deps.spool.failed().totals().bytes;
+        self.has_room_for(id, bytes.saturating_mul(2).saturating_add(ROOM_MARGIN_BYTES)).await
+    }
+
     /// Whether this node has messages of its present epoch. A disk that has failed must be able to give some.
     fn has_messages_to_give(&self, state: &ClusterState, spool_has_failed: bool) -> bool {
         let spool = &self.deps.spool;

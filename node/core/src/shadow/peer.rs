@@ -59,4 +59,11 @@ impl Shared {
         let Some(mut peer) = self.peer(id) else { return false };
         within(ANSWER_MAX, peer.client.find_messages(FindMessagesRequest::default())).await.is_ok()
     }
+
+    /// Whether a member answers now, and has room for so many bytes of copies. Versions before 0.5.0 do not tell.
+    pub(super) async fn has_room_for(&self, id: u64, bytes: u64) -> bool {
+        let Some(mut peer) = self.peer(id) else { return false };
+        let request = FindMessagesRequest { room_for_bytes: bytes, ..Default::default() };
+        within(ANSWER_MAX, peer.client.find_messages(request)).await.is_ok_and(|reply| reply.get_ref().has_room)
+    }
 }

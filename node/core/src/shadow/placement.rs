@@ -19,8 +19,16 @@ const ROOMY_AFTER: Duration = Duration::from_secs(86_400);
 pub(super) struct Placement {
     revision: u64,
     since: Instant,
-    /// Until when nodes are not preferred.
-    failed: BTreeMap<u64, Instant>,
+    failed: BTreeMap<u64, Failure>,
+}
+
+/// Until when a node is not preferred.
+struct Failure {
+    until: Instant,
+    /// The same if the copies are at the wrong site without it. One fire can destroy both copies there, which is worse
+    /// than copying the queue in vain.
+    until_for_site: Instant,
+    had_no_room: bool,
 }
 
 impl Placement {
@@ -36,27 +44,36 @@ impl Placement {
     }
 
     pub(super) fn note_failure(&mut self, id: u64, had_no_room: bool, now: Instant) {
-        let has_failed_lately = self.failed.get(&id).is_some_and(|until| now < *until + TRUSTED_AGAIN_AFTER);
-        let until = now
-            + match (had_no_room, has_failed_lately) {
-                (true, _) => ROOMY_AFTER,
-                (false, true) => TRUSTED_AGAIN_AFTER,
-                (false, false) => TRUSTED_AFTER,
-            };
-        let known = self.failed.entry(id).or_insert(until);
-        *known = until.max(*known);
+        let has_failed_lately = self.failed.get(&id).is_some_and(|known| now < known.until + TRUSTED_AGAIN_AFTER);
+        let pause = match (had_no_room, has_failed_lately) {
+            (true, _) => ROOMY_AFTER,
+            (false, true) => TRUSTED_AGAIN_AFTER,
+            (false, false) => TRUSTED_AFTER,
+        };
+        self.pause(id, pause, now).had_no_room = had_no_room;
     }
 
     /// A node that does not answer has cost no copying, so it is asked again soon.
     pub(super) fn note_silence(&mut self, id: u64, now: Instant) {
-        let known = self.failed.entry(id).or_insert(now);
-        *known = (now + TRUSTED_AFTER).max(*known);
+        self.pause(id, TRUSTED_AFTER, now);
     }
 
-    /// Whether this node may replace a shadow that works.
-    pub(super) fn allows(&self, id: u64, now: Instant) -> bool {
-        let is_trusted = self.failed.get(&id).is_none_or(|until| now >= *until);
-        is_trusted && now - self.since >= SETTLED_AFTER
+    fn pause(&mut self, id: u64, pause: Duration, now: Instant) -> &mut Failure {
+        let known = self.failed.entry(id).or_insert(Failure { until: now, until_for_site: now, had_no_room: false });
+        known.until = known.until.max(now + pause);
+        known.until_for_site = now + TRUSTED_AFTER;
+        known
+    }
+
+    /// Whether this node may replace a shadow that works. `mends_site`: it brings the copies to the right site.
+    pub(super) fn allows(&self, id: u64, mends_site: bool, now: Instant) -> bool {
+        let until = self.failed.get(&id).map(|known| if mends_site { known.until_for_site } else { known.until });
+        until.is_none_or(|until| now >= until) && now - self.since >= SETTLED_AFTER
+    }
+
+    /// Whether this node has lately refused copies, so that it gets them again only if it says that it has room.
+    pub(super) fn must_show_room(&self, id: u64, now: Instant) -> bool {
+        self.failed.get(&id).is_some_and(|known| known.had_no_room && now < known.until)
     }
 }
 
@@ -71,16 +88,34 @@ mod tests {
         let after = |secs| began + Duration::from_secs(secs);
         placement.see(7, began);
         placement.see(7, after(19));
-        assert!(!placement.allows(3, after(19)) && placement.allows(3, after(20)));
+        assert!(!placement.allows(3, false, after(19)) && placement.allows(3, false, after(20)));
         placement.note_failure(3, false, after(20));
         placement.note_failure(4, true, after(20));
-        assert!(!placement.allows(3, after(49)) && placement.allows(2, after(49)), "it has failed as a shadow");
-        assert!(placement.allows(3, after(50)), "that was a restart");
+        assert!(
+            !placement.allows(3, false, after(49)) && placement.allows(2, false, after(49)),
+            "it has failed as a shadow"
+        );
+        assert!(placement.allows(3, false, after(50)), "that was a restart");
         placement.note_failure(3, false, after(55));
         placement.see(8, after(60));
-        assert!(!placement.allows(2, after(70)), "the assignment is new");
-        assert!(!placement.allows(3, after(650)), "it has failed twice");
-        assert!(placement.allows(3, after(655)) && !placement.allows(4, after(80_000)));
-        assert!(placement.allows(4, after(90_000)));
+        assert!(!placement.allows(2, false, after(70)), "the assignment is new");
+        assert!(!placement.allows(3, false, after(650)), "it has failed twice");
+        assert!(placement.allows(3, false, after(655)) && !placement.allows(4, false, after(80_000)));
+        assert!(placement.allows(4, false, after(90_000)));
+    }
+
+    #[test]
+    fn copies_return_to_their_site_after_each_failure() {
+        let mut placement = Placement::new();
+        let began = Instant::now();
+        let after = |secs| began + Duration::from_secs(secs);
+        for (at, had_no_room) in [(20, false), (60, false), (100, true)] {
+            placement.note_failure(3, had_no_room, after(at));
+            assert!(!placement.allows(3, true, after(at + 29)) && placement.allows(3, true, after(at + 30)), "{at}");
+            assert_eq!(placement.must_show_room(3, after(at + 30)), had_no_room);
+        }
+        placement.note_silence(3, after(130));
+        assert!(placement.allows(3, true, after(160)) && placement.must_show_room(3, after(160)));
+        assert!(!placement.must_show_room(3, after(90_000)));
     }
 }

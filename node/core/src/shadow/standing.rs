@@ -175,6 +175,7 @@ impl Shared {
             standings: own.iter().map(|one| wire::standing(&one.standing, &one.found.replacements)).collect(),
             is_settled: self.leftovers().settled_under == Some(assignments),
             tracked_from,
+            has_room: request.room_for_bytes > 0 && self.deps.spool.copies().has_room_for(request.room_for_bytes),
             taken_alone: self.taken_alone.borrow().iter().map(|owner| (owner.node_id, owner.epoch)).collect(),
         })
     }
@@ -202,7 +203,7 @@ pub(super) async fn ask(
     (ids, reads_back): (&[MessageId], bool),
     time_max: Duration,
 ) -> Vec<Answer> {
-    let request = pb::FindMessagesRequest { ids: ids.iter().map(|id| id.0).collect(), reads_back };
+    let request = pb::FindMessagesRequest { ids: ids.iter().map(|id| id.0).collect(), reads_back, room_for_bytes: 0 };
     let ask_one = async |peer: &mut Peer| {
         let (node, reply) =
             (peer.id, within(time_max, peer.client.find_messages(request.clone())).await.ok()?.into_inner());

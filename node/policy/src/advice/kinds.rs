@@ -120,6 +120,7 @@ kinds! {
     NodeStopped = Warning "node" "stopped";
     NodeDrained = Warning "node" "drained";
     DeliversAlone = Warning "node" "delivers_alone";
+    CopiesMisplaced = Warning "node" "wrong_site";
     FrontNotReady = Warning "front" "not_ready";
     FrontDrained = Warning "front" "drained";
     NoKeepalived = Warning "front" "keepalived";

@@ -3,9 +3,6 @@
 use crate::connector::ShadowPolicy;
 use crate::state::{ClusterState, Feature, Member, MemberState, ShadowPlacement};
 
-/// The label that names the site of a node.
-const SITE: &str = "site";
-
 /// Whether any connector wants second copies. Members of feature level 1 cannot store them.
 #[must_use]
 pub fn wants_copies(state: &ClusterState) -> bool {
@@ -17,19 +14,30 @@ pub fn wants_copies(state: &ClusterState) -> bool {
 /// The next shadow of `primary`: the next member in the order of ids, so that each node gets the copies of about one other. A draining one only if no
 /// other can be used, and one at the wrong site only if none is at the right one.
 pub fn choose_shadow(state: &ClusterState, primary: u64, is_usable: &dyn Fn(u64) -> bool) -> Option<u64> {
-    let own_site = site(&state.members.get(&primary)?.value);
-    let is_misplaced = |member: &Member| match state.settings.shadow_placement {
-        ShadowPlacement::OtherSite => site(member) == own_site,
-        ShadowPlacement::SameSite => site(member) != own_site,
-        ShadowPlacement::Any => false,
-    };
+    let own = &state.members.get(&primary)?.value;
     let after = state.members.range(primary + 1..).chain(state.members.range(..primary));
     let usable = after.map(|(_, found)| &found.value).filter(|member| is_usable(member.id));
-    usable.min_by_key(|member| (member.state != MemberState::Active, is_misplaced(member))).map(|member| member.id)
+    usable
+        .min_by_key(|member| (member.state != MemberState::Active, is_misplaced(state, own, member)))
+        .map(|member| member.id)
 }
 
-fn site(member: &Member) -> &str {
-    member.labels.get(SITE).map_or("", String::as_str)
+/// Whether the copies of `primary` are at the wrong site, and would be at the right site on the active node `other`.
+#[must_use]
+pub fn mends_placement(state: &ClusterState, primary: u64, other: u64) -> bool {
+    let member = |id| state.members.get(&id).map(|found| &found.value);
+    let shadow = state.shadow_assignment(primary).and_then(|assignment| member(assignment.shadow?));
+    let (Some(own), Some(shadow), Some(other)) = (member(primary), shadow, member(other)) else { return false };
+    let may_store = other.id != primary && other.state == MemberState::Active;
+    may_store && is_misplaced(state, own, shadow) && !is_misplaced(state, own, other)
+}
+
+fn is_misplaced(state: &ClusterState, primary: &Member, shadow: &Member) -> bool {
+    match state.settings.shadow_placement {
+        ShadowPlacement::OtherSite => shadow.site() == primary.site(),
+        ShadowPlacement::SameSite => shadow.site() != primary.site(),
+        ShadowPlacement::Any => false,
+    }
 }
 
 /// The node that takes over the messages of `primary`: its shadow, else a former one, else a node from which it was
@@ -111,5 +119,22 @@ mod tests {
         assignment(&mut state, 1, None, &[], vec![takeover(1, 5, &[1, 2])]);
         assert_eq!(choose_successor(&state, 5, &|_| true), Some(1));
         assert_eq!(choose_successor(&state, 5, &|id| id > 1), Some(2));
+    }
+
+    #[test]
+    fn only_an_active_node_at_the_right_site_mends() {
+        let mut state = cluster(5);
+        for (id, site) in [(1, "north"), (2, "north"), (3, "south"), (4, "north"), (5, "south")] {
+            label(&mut state, id, site);
+        }
+        super::super::test_cluster::drain(&mut state, 5, Draining);
+        for (placement, shadow, expected) in
+            [("other_site", 2, &[3][..]), ("other_site", 3, &[]), ("same_site", 3, &[2, 4]), ("any", 2, &[])]
+        {
+            set(&mut state, "shadow_placement", placement);
+            assignment(&mut state, 1, Some(shadow), &[], vec![]);
+            let mending: Vec<u64> = (1..=5).filter(|other| mends_placement(&state, 1, *other)).collect();
+            assert_eq!(mending, expected, "{placement}, copies on node {shadow}");
+        }
     }
 }

@@ -243,6 +243,12 @@ impl Member {
     /// Its value while the node has none. The node sets it itself.
     pub const QUEUE_MOVED: &str = "done";
 
+    /// Its label `site`; empty without one.
+    #[must_use]
+    pub fn site(&self) -> &str {
+        self.labels.get("site").map_or("", String::as_str)
+    }
+
     /// Whether the queue of this node is to move to another one.
     #[must_use]
     pub fn moves_queue(&self) -> bool {

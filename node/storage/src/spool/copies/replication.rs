@@ -265,7 +265,13 @@ impl Copies<'_> {
     /// Whether there is room for other nodes' copies beside the space that own messages need.
     #[must_use]
     pub fn has_room(self) -> bool {
-        self.spool.store.has_room_for(self.spool.store.plan.reserve() + 1)
+        self.has_room_for(1)
+    }
+
+    /// The same, for copies of this size.
+    #[must_use]
+    pub fn has_room_for(self, bytes: u64) -> bool {
+        self.spool.store.has_room_for(self.spool.store.plan.reserve().saturating_add(bytes))
     }
 
     /// The shadow has got every message that was here when it was compared.
