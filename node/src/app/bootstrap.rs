@@ -176,6 +176,7 @@ async fn create(
         ca_bridge: String::new(),
         removed: Vec::new(),
         losses: Default::default(),
+        former_labels: Default::default(),
     };
     let token = token_administrator(node, at_ms).await?;
     let first_administrator = Administrator {

@@ -149,6 +149,7 @@ mod tests {
             ca_bridge: String::new(),
             removed: Vec::new(),
             losses: Default::default(),
+            former_labels: Default::default(),
         };
         let mut state = ClusterState { facts: Some(Arc::new(facts)), ..ClusterState::default() };
         let certificate = Versioned { revision: 1, value: Arc::new(certificate) };

@@ -39,6 +39,7 @@ pub fn init_cluster(name: &str, address: &str) -> Command {
             ca_bridge: String::new(),
             removed: Vec::new(),
             losses: Default::default(),
+            former_labels: Default::default(),
         },
         member: Member {
             id: 1,

@@ -46,6 +46,7 @@ pub(super) fn cluster(count: u64) -> ClusterState {
         ca_bridge: String::new(),
         removed: Vec::new(),
         losses: Default::default(),
+        former_labels: Default::default(),
     };
     let members = (1..=count).map(|id| (id, Versioned { revision: 1, value: member(id) })).collect();
     let mut state =

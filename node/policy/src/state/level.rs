@@ -65,6 +65,8 @@ pub enum Feature {
     Lineages,
     /// After a lost disk, the records are searched for messages that no node has.
     LossSearch,
+    /// Nodes that join a rebuilt cluster get their labels back.
+    KeptLabels,
 }
 
 impl Feature {
@@ -89,7 +91,7 @@ impl Feature {
             | Self::SharedLockouts
             | Self::WithdrawnRoles
             | Self::NotedDisabling => 4,
-            Self::Lineages | Self::LossSearch => 5,
+            Self::Lineages | Self::LossSearch | Self::KeptLabels => 5,
         }
     }
 
@@ -111,7 +113,7 @@ const FEATURES: [(u32, &str); 4] = [
         4,
         "lost disks are recorded; takeovers begin sooner; a cluster that forms by itself defers mail until it is configured; header changes and daily limits of routes; aliases that discard or reject; plus addressing; imports in the console and apply --atomic; resending to another address, and further filters; formats of alerts; more OpenID providers, and withdrawn roles; no_proxy; wrong passwords are counted across controllers",
     ),
-    (5, "rebuilt clusters are told apart; the records are searched for lost messages"),
+    (5, "rebuilt clusters are told apart, and keep the labels of nodes; the records are searched for lost messages"),
 ];
 
 /// What the levels after `level` add.

@@ -60,6 +60,9 @@ pub struct ClusterFacts {
     /// Feature level 4.
     #[serde(default, skip_serializing_if = "Losses::is_empty")]
     pub losses: Losses,
+    /// By name, the labels of the nodes that a rebuild has dropped, until they join again. Feature level 5.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub former_labels: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// What a machine is in its cluster.

@@ -1,5 +1,6 @@
 //! The state of a cluster that goes on with a single member: after the majority was lost, or from a backup.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::changes::shadow::forget_removed_members;
@@ -9,6 +10,8 @@ use crate::state::Feature;
 /// A rebuild skips at least so many node ids, which the old cluster may have given out since, and up to so many more.
 const SKIPPED_IDS_MIN: u64 = 1_000;
 const SKIPPED_IDS_RANGE: u64 = 1 << 20;
+/// Nodes of earlier rebuilds whose labels are kept.
+const EARLIER_NODES_MAX: usize = 64;
 
 impl ClusterState {
     /// The first step of a rebuild: makes this state unlike every other rebuild of it, by the number `random`.
@@ -26,7 +29,7 @@ impl ClusterState {
     /// other members, should they return. A cluster of an older feature level keeps it, and then has no generation: the
     /// certificate of its administrator is not in the state yet.
     #[must_use]
-    pub fn rebuilt_with(&self, member: Member, record: AuditRecord) -> Self {
+    pub fn rebuilt_with(&self, mut member: Member, record: AuditRecord) -> Self {
         let mut state = self.clone();
         let revision = record.revision;
         if let Some(facts) = &mut state.facts {
@@ -34,6 +37,11 @@ impl ClusterState {
             facts.next_node_id = facts.next_node_id.max(member.id + 1);
             if Feature::UniqueMemberIds.is_in(facts.level) {
                 facts.generation += 1;
+            }
+            if Feature::KeptLabels.is_in(facts.level) {
+                facts.former_labels = self.labels_to_keep();
+                // A restored node is a new member, which may have the name of a former member.
+                member.labels = facts.former_labels.remove(&member.name).unwrap_or_default();
             }
         }
         let others = self.members.values().map(|found| &found.value).filter(|other| other.id != member.id);
@@ -44,6 +52,18 @@ impl ClusterState {
         forget_removed_members(&mut state, (revision, record.at_ms), &removed);
         Arc::make_mut(&mut state.audit).insert(revision, Arc::new(record));
         state.with_new_digest()
+    }
+
+    /// By name, the labels of the members, and of the nodes that have not returned since the last rebuild.
+    fn labels_to_keep(&self) -> BTreeMap<String, BTreeMap<String, String>> {
+        let earlier = self.facts.iter().flat_map(|facts| facts.former_labels.clone()).take(EARLIER_NODES_MAX);
+        let members = self.members.values().map(|found| (found.value.name.clone(), found.value.labels.clone()));
+        let mut kept: BTreeMap<_, _> = earlier.chain(members).collect();
+        for labels in kept.values_mut() {
+            labels.remove(Member::MOVE_QUEUE);
+        }
+        kept.retain(|_, labels| !labels.is_empty());
+        kept
     }
 
     /// The digest is a sum over all objects.
@@ -59,8 +79,45 @@ impl ClusterState {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::tests::{init, put, run, through_a_snapshot};
+    use super::super::tests::{cluster, init, join_as, put, run, through_a_snapshot};
     use super::*;
+    use crate::state::Change;
+
+    fn record() -> AuditRecord {
+        AuditRecord {
+            accepted_risk: false,
+            revision: 1_000_002,
+            at_ms: 1,
+            who: "local".to_owned(),
+            from: "unix".to_owned(),
+            what: "recovered".to_owned(),
+            reason: String::new(),
+        }
+    }
+
+    #[test]
+    fn labels_survive_a_rebuild_from_level_5() {
+        for (level, expected) in [(4, ["", "", ""]), (5, ["north", "east", "south"])] {
+            let mut state = cluster(3);
+            Arc::make_mut(state.facts.as_mut().unwrap()).level = level;
+            let mut state = through_a_snapshot(&state);
+            for (revision, (name, site)) in (10..).zip([("n1", "north"), ("n2", "east"), ("n3", "south")]) {
+                let labels = vec![("site".to_owned(), Some(site.to_owned()))];
+                run(&mut state, revision, Change::SetMember { name: name.to_owned(), role: None, labels });
+            }
+            // Restored on n3, and then once more.
+            for id in [7, 8] {
+                let restored = Member { id, labels: BTreeMap::new(), ..state.member_named("n3").unwrap().clone() };
+                state = through_a_snapshot(&state.rebuilt_with(restored, record()));
+            }
+            for (revision, name) in (2_000_000..).zip(["n1", "n2"]) {
+                run(&mut state, revision, Change::AdmitBySecret(Box::new(join_as(name, None))));
+            }
+            assert_eq!(["n1", "n2", "n3"].map(|name| state.member_named(name).unwrap().site()), expected);
+            assert!(state.facts.as_ref().unwrap().former_labels.is_empty());
+            assert_eq!(through_a_snapshot(&state), state);
+        }
+    }
 
     #[test]
     fn a_rebuilt_state_has_one_member_and_everything_else() {
@@ -69,16 +126,7 @@ mod tests {
         run(&mut state, 2, put("scanners", true, &["10.0.0.0/24"]));
         let mut survivor = state.members[&1].value.clone();
         survivor.id = 7;
-        let record = AuditRecord {
-            accepted_risk: false,
-            revision: 1_000_002,
-            at_ms: 1,
-            who: "local".to_owned(),
-            from: "unix".to_owned(),
-            what: "recovered".to_owned(),
-            reason: String::new(),
-        };
-        let rebuilt = state.rebuilt_with(survivor, record);
+        let rebuilt = state.rebuilt_with(survivor, record());
         assert_eq!(rebuilt.members.keys().copied().collect::<Vec<_>>(), [7]);
         assert_eq!((&rebuilt.connectors, &rebuilt.allowlist), (&state.connectors, &state.allowlist));
         let facts = rebuilt.facts.as_ref().unwrap();

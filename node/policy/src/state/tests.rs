@@ -61,6 +61,7 @@ pub(super) fn init() -> Change {
             ca_bridge: String::new(),
             removed: Vec::new(),
             losses: Default::default(),
+            former_labels: Default::default(),
         },
         member: member(1, "n1"),
         connectors: vec![(ReceiveConnector::default_receive(), vec![RemoteIpRange::all_v4(), RemoteIpRange::all_v6()])],

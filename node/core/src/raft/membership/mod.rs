@@ -266,6 +266,7 @@ mod tests {
             ca_bridge: String::new(),
             removed: Vec::new(),
             losses: Default::default(),
+            former_labels: Default::default(),
         };
         let member = |&(id, role): &(u64, MemberRole)| {
             let value = Member {

@@ -127,8 +127,9 @@ pub(in crate::state) fn add_member(
     }
     let id = facts.next_node_id;
     facts.next_node_id += 1;
+    let former_labels = facts.former_labels.remove(name);
     state.facts = Some(Arc::new(facts));
-    let mut labels = replaced.as_ref().map(|replaced| replaced.labels.clone()).unwrap_or_default();
+    let mut labels = replaced.as_ref().map(|replaced| replaced.labels.clone()).or(former_labels).unwrap_or_default();
     // Or the next drain would count as finished at once. Older versions keep the label, and all states must be equal.
     if state.has(Feature::Losses) {
         labels.remove(Member::MOVE_QUEUE);
