@@ -24,6 +24,7 @@ pub fn node_state(member: &Member) -> (Tone, &str) {
         (true, NodeState::Active, true) if !member.refused_fronts.is_empty() => (Tone::Bad, "unusable"),
         (true, NodeState::Active, true) => (Tone::Good, "serving"),
         (true, NodeState::Active, false) => (Tone::Bad, "not ready"),
+        (true, NodeState::Draining, _) if member.is_witness => (Tone::Good, "witness"),
         (true, ..) => (Tone::Warning, &member.state),
     }
 }

@@ -191,9 +191,11 @@ pub(crate) struct ResumeArgs {
   posthousectl node set n2 --weight 2
   posthousectl node set n4 --role learner
   posthousectl node set n4 --label site=north --label rack=
+  posthousectl node set n3 --label witness=yes
 
 A node with weight 2 gets twice as many new connections as one with weight 1. A learner serves clients and does not vote.
-A label without a value is removed.")]
+A label without a value is removed. Copies go to a node with another label site. A node with witness=yes is meant to
+stay drained, and only to vote.")]
 #[command(group = ArgGroup::new("what").required(true).multiple(true))]
 pub(crate) struct SetArgs {
     /// Name of the node

@@ -89,6 +89,7 @@ pub(crate) async fn survey(
             version: if answer.is_some() { answered.version } else { member.version.clone() },
             address: member.rpc_address.clone(),
             fqdn: member.fqdn.clone(),
+            is_witness: member.is_witness(),
             ready: answered.ready,
             reason: if answer.is_some() { answered.reason } else { "does not answer".to_owned() },
             sessions: answered.sessions,

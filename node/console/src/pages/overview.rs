@@ -70,8 +70,8 @@ pub(super) fn verdict(status: &ClusterStatusReply) -> (Tone, String, String) {
         let tone = if risk.effect() == RiskEffect::Refused { Tone::Bad } else { Tone::Warning };
         return (tone, capital(effect_words(risk)), sentence(&format!("{}: {}", risk.summary, risk.cause)));
     }
-    let (all, serving) =
-        (status.members.len(), status.members.iter().filter(|member| node_state(member).0 == Tone::Good).count());
+    let relays = || status.members.iter().filter(|member| !member.is_witness);
+    let (all, serving) = (relays().count(), relays().filter(|member| node_state(member).0 == Tone::Good).count());
     let nodes = match (serving, all) {
         (1, 1) => "The only node is serving".to_owned(),
         _ if serving == all => format!("All {all} nodes are serving"),

@@ -121,6 +121,7 @@ kinds! {
     NodeDrained = Warning "node" "drained";
     DeliversAlone = Warning "node" "delivers_alone";
     CopiesMisplaced = Warning "node" "wrong_site";
+    WitnessServes = Warning "node" "witness_serves";
     FrontNotReady = Warning "front" "not_ready";
     FrontDrained = Warning "front" "drained";
     NoKeepalived = Warning "front" "keepalived";

@@ -65,7 +65,7 @@ pub enum Feature {
     Lineages,
     /// After a lost disk, the records are searched for messages that no node has.
     LossSearch,
-    /// Nodes that join a rebuilt cluster get their labels back.
+    /// Nodes that join a rebuilt cluster get their labels back, and a witness joins drained.
     KeptLabels,
 }
 

@@ -245,6 +245,14 @@ impl Member {
     pub const QUEUE_MOVES: &str = "yes";
     /// Its value while the node has none. The node sets it itself.
     pub const QUEUE_MOVED: &str = "done";
+    /// Label of a witness, with the value `yes`.
+    pub const WITNESS: &str = "witness";
+
+    /// Whether it has the label of a node that is meant to vote, and to stay drained.
+    #[must_use]
+    pub fn is_witness(&self) -> bool {
+        self.labels.get(Self::WITNESS).is_some_and(|value| value == "yes")
+    }
 
     /// Its label `site`; empty without one.
     #[must_use]

@@ -42,6 +42,8 @@ impl ClusterState {
                 facts.former_labels = self.labels_to_keep();
                 // A restored node is a new member, which may have the name of a former member.
                 member.labels = facts.former_labels.remove(&member.name).unwrap_or_default();
+                // The only node must serve.
+                member.labels.remove(Member::WITNESS);
             }
         }
         let others = self.members.values().map(|found| &found.value).filter(|other| other.id != member.id);

@@ -134,7 +134,7 @@ pub(in crate::state) fn add_member(
     if state.has(Feature::Losses) {
         labels.remove(Member::MOVE_QUEUE);
     }
-    let member = Member {
+    let mut member = Member {
         id,
         name: name.clone(),
         rpc_address: rpc_address.clone(),
@@ -151,6 +151,11 @@ pub(in crate::state) fn add_member(
         public_keys: Some(public_key.clone()).filter(|key| !key.is_empty()).into_iter().collect(),
         labels,
     };
+    let has_active = state.members.values().any(|found| found.value.state == MemberState::Active);
+    if state.has(Feature::KeptLabels) && member.is_witness() && has_active {
+        member.state = MemberState::Draining;
+        member.labels.insert(Member::MOVE_QUEUE.to_owned(), Member::QUEUE_MOVES.to_owned());
+    }
     warnings.extend(warn_of_addresses_that_relay(state, &member));
     put(&mut state.members, revision, id, member);
     warnings.extend(warn_of_even_voters(state));
@@ -546,6 +551,19 @@ mod tests {
             run(&mut state, 8, Change::SetMember { name: "n3".to_owned(), role: None, labels: labels.into() });
             run(&mut state, 9, join("n4", Some("n3")));
             assert_eq!(Vec::from_iter(state.member_named("n4").unwrap().labels.keys()), expected);
+        }
+    }
+
+    #[test]
+    fn the_replacement_of_a_witness_is_drained() {
+        for (level, value, is_drained) in [(4, "yes", false), (5, "no", false), (5, "yes", true)] {
+            let mut state = cluster(3);
+            Arc::make_mut(state.facts.as_mut().unwrap()).level = level;
+            let mut state = through_a_snapshot(&state);
+            let labels = vec![(Member::WITNESS.to_owned(), Some(value.to_owned()))];
+            run(&mut state, 8, Change::SetMember { name: "n3".to_owned(), role: None, labels });
+            run(&mut state, 9, join("n4", Some("n3")));
+            assert_eq!(state.member_named("n4").unwrap().moves_queue(), is_drained, "{level} {value}");
         }
     }
 
