@@ -86,6 +86,15 @@ words! {
         Quiet = "quiet",
     }
 
+    /// Whether a site may fail.
+    SiteVerdict in Site.verdict {
+        MayFail = "may_fail",
+        Silent = "silent",
+        HoldsQuorum = "holds_quorum",
+        HoldsService = "holds_service",
+        HoldsCopies = "holds_copies",
+    }
+
     /// What a mail risk means for mail.
     RiskEffect in MailRisk.effect {
         Refused = "refused",

@@ -3,7 +3,7 @@
 use clap::Args;
 use posthouse_client::advice::of_status;
 use posthouse_client::parse::grouped;
-use posthouse_client::status::{copies, front_trouble, node_state, taking_over};
+use posthouse_client::status::{copies, front_trouble, node_state, site_verdict, taking_over};
 use posthouse_client::words::ago;
 use posthouse_proto::v1::{self, CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member};
 use posthouse_proto::words::{CertificateKind, LocalState, ProcessKind};
@@ -85,6 +85,7 @@ fn print(out: Out, reply: &ClusterStatusReply) -> Result<(), Failure> {
                 let fronts = if held.fronts.is_empty() { "no front".to_owned() } else { held.fronts.join(" and ") };
                 page.line(&format!("{} is on {fronts}", held.address));
             }
+            reply.sites.iter().for_each(|site| page.line(&site_verdict(site)));
             evidence(reply).iter().for_each(|line| page.line(line));
             page.line("");
             page.table(&nodes(&reply.members), "");

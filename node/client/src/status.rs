@@ -1,7 +1,7 @@
 //! Verdicts on nodes, fronts and second copies.
 
-use posthouse_proto::v1::{ClusterStatusReply, Front, MailRisk, Member, Takeover};
-use posthouse_proto::words::{NodeState, RiskEffect};
+use posthouse_proto::v1::{ClusterStatusReply, Front, MailRisk, Member, Site, Takeover};
+use posthouse_proto::words::{NodeState, RiskEffect, SiteVerdict};
 
 use crate::parse::grouped;
 use crate::words::{Tone, or_dash};
@@ -48,6 +48,20 @@ pub fn taking_over(takeover: &Takeover) -> String {
         several => format!("; {} may have more and do not answer", several.join(" and ")),
     };
     format!("{successor} takes over the messages of {node}{rest}")
+}
+
+/// `site north (n1, n2) must not fail: the other nodes would have no quorum`.
+pub fn site_verdict(site: &Site) -> String {
+    let verdict = match site.verdict() {
+        SiteVerdict::MayFail => "may fail",
+        SiteVerdict::Silent => "does not answer",
+        SiteVerdict::HoldsQuorum => "must not fail: the other nodes would have no quorum",
+        SiteVerdict::HoldsService => "must not fail: no other node accepts mail",
+        SiteVerdict::HoldsCopies => "must not fail: its messages have no copy at another site",
+        SiteVerdict::Other => &site.verdict,
+    };
+    let name = if site.name.is_empty() { "without a label" } else { &site.name };
+    format!("site {name} ({}) {verdict}", site.nodes.join(", "))
 }
 
 /// Whether a front passes connections on.

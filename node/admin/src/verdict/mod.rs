@@ -89,6 +89,7 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     status.last_accepted_at = time(verdict.accepted_ms);
     status.last_delivered_at = time(verdict.delivered_ms);
     status.has_checked_mail = true;
+    status.sites = sites::judge(&status);
     if failover::hangs_on_one_machine(&status) {
         status.may_lose = 0;
     }

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use posthouse_client::devices::refusal_in_words;
 use posthouse_client::messages::{hop_error, messages};
 use posthouse_client::parse::grouped;
-use posthouse_client::status::{copies, effect_words, front_state, node_state};
+use posthouse_client::status::{copies, effect_words, front_state, node_state, site_verdict};
 use posthouse_client::words::Tone;
 use posthouse_policy::advice::WarningKind;
 use posthouse_proto::rpc;
@@ -84,8 +84,9 @@ pub(super) fn verdict(status: &ClusterStatusReply) -> (Tone, String, String) {
     };
     let mut answering = status.members.iter().filter(|member| member.reachable && member.state() == NodeState::Active);
     let has_copies = all > 1 && answering.all(|member| !member.shadow.is_empty() && copies(member).1);
+    let sites: String = status.sites.iter().map(|site| format!(" {}", sentence(&site_verdict(site)))).collect();
     let detail = format!(
-        "{nodes}, and {may_fail}.{}",
+        "{nodes}, and {may_fail}.{}{sites}",
         if has_copies { " Each keeps copies of its messages on another node." } else { "" }
     );
     let last = match status.last_delivered_at.as_str() {

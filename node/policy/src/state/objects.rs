@@ -245,6 +245,8 @@ impl Member {
     pub const QUEUE_MOVES: &str = "yes";
     /// Its value while the node has none. The node sets it itself.
     pub const QUEUE_MOVED: &str = "done";
+    /// Label that names the data centre of a node.
+    pub const SITE: &str = "site";
     /// Label of a witness, with the value `yes`.
     pub const WITNESS: &str = "witness";
 
@@ -257,7 +259,7 @@ impl Member {
     /// Its label `site`; empty without one.
     #[must_use]
     pub fn site(&self) -> &str {
-        self.labels.get("site").map_or("", String::as_str)
+        self.labels.get(Self::SITE).map_or("", String::as_str)
     }
 
     /// Whether the queue of this node is to move to another one.
