@@ -77,6 +77,11 @@ impl JoinSection {
         }
     }
 
+    /// Where a member or front looks for the nodes, besides its `seed_addresses`.
+    pub fn seeds(&self) -> impl Iterator<Item = &String> {
+        self.founders.iter().chain(self.discover.iter().filter(|address| !self.founders.contains(address)))
+    }
+
     /// `discover`, and the entries of `discover_file` that the section does not have.
     ///
     /// # Errors

@@ -215,7 +215,8 @@ impl Front {
         Hosts::system().keep_in(self.config.front.data_dir.join(Hosts::SYSTEM_FILE), answering).await;
         let dialer = Dialer::new(&identity)?;
         let (dir, owner) = (self.config.front.data_dir.clone(), Arc::clone(&identity));
-        let seeds = identity.endpoints.iter().chain(&self.config.front.seed_addresses);
+        let of_join = self.config.join.iter().flat_map(|join| join.seeds());
+        let seeds = identity.endpoints.iter().chain(&self.config.front.seed_addresses).chain(of_join);
         let options = FrontOptions {
             config: self.config.clone(),
             key: FrontKey { id: identity.front_key_id.clone(), front: identity.name.clone(), key },

@@ -158,12 +158,13 @@ impl Node {
     async fn start_storage(&self, starting: &Starting, first: Option<Command>) -> Result<Storage, AppError> {
         let Starting { identity, dir, data_key, dialer, facts, scope } = starting;
         let advertise = self.config.advertise();
+        let of_join = self.config.join.iter().flat_map(|join| join.seeds());
         let options = RaftOptions {
             data_dir: dir.join("raft"),
             watermark_copy: dir.join(crate::app::RAFT_WATERMARK),
             is_new: first.is_some(),
             address: advertise.clone(),
-            seed_addresses: self.config.cluster.seed_addresses.clone(),
+            seed_addresses: self.config.cluster.seed_addresses.iter().chain(of_join).cloned().collect(),
             node_id: identity.node_id,
             node_name: identity.name.clone(),
             cluster_id: identity.cluster_id.clone(),

@@ -23,6 +23,7 @@ fn a_cluster_forms_and_heals_by_itself() {
         a_relay_in_the_middle_gets_nothing,
         strangers_wait_and_name_the_cause,
         a_front_joins_and_replaces_itself,
+        moved_machines_meet_at_the_founders,
         the_secret_is_changed_without_a_restart,
         lost_raft_data_are_healed,
         a_first_founder_that_is_cut_off_waits,
@@ -109,6 +110,21 @@ fn a_front_joins_and_replaces_itself(farm: &mut Farm) {
     farm.start(FRONT);
     farm.waits(FRONT, "posthousectl front allow n100");
     farm.ctl(1).says("front allow n100", 0, &["allowed to join again"]);
+    farm.is_ready(FRONT);
+    farm.destroy(FRONT);
+}
+
+fn moved_machines_meet_at_the_founders(farm: &mut Farm) {
+    farm.start(FRONT);
+    farm.is_ready(FRONT);
+    let machines: Vec<u8> = std::mem::take(&mut farm.running).into_keys().collect();
+    let moves = [&mut farm.rpc, &mut farm.smtp].map(|port| (std::mem::replace(port, free_port()), *port));
+    for file in ["node.toml", "front.toml"] {
+        let moved = |text: String, (old, new): (u16, u16)| text.replace(&format!(":{old}"), &format!(":{new}"));
+        farm.write(file, &moves.into_iter().fold(farm.read(file), moved));
+    }
+    machines.into_iter().for_each(|machine| farm.start(machine));
+    farm.healthy(3);
     farm.is_ready(FRONT);
     farm.destroy(FRONT);
 }
