@@ -112,6 +112,18 @@ impl Fake {
         Self::on(listener, name, Manner::Good, relieved, scope)
     }
 
+    /// A node that refuses connections until the returned function is called.
+    pub(super) fn restarting(name: &str, scope: &Scope) -> (Self, impl FnOnce() + use<>) {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let (name, address, scope) = (name.to_owned(), socket.local_addr().unwrap(), scope.clone());
+        let manner = Arc::new(Mutex::new(Manner::Good));
+        let fake = Self { name: name.clone(), address, manner, seen: Arc::default() };
+        let start =
+            move || _ = Self::on(socket.listen(16).unwrap(), &name, Manner::Good, std::future::ready(()), &scope);
+        (fake, start)
+    }
+
     fn on(
         listener: TcpListener,
         name: &str,

@@ -445,6 +445,19 @@ async fn backends_that_are_slow_to_connect_are_waited_for_when_there_is_nobody_e
 }
 
 #[tokio::test]
+async fn a_node_that_is_back_gets_the_waiting_device() {
+    let (scope, relief) = (Scope::new(), Arc::new(tokio::sync::Semaphore::new(0)));
+    let (off, (restarting, start)) = (Fake::overrun("n1", relief, &scope).await, Fake::restarting("n2", &scope));
+    let backends = [&off, &restarting].map(|fake| fake.known("active")).to_vec();
+    let house = House::open_as(backends, 0, "", |config| config.check.banner_timeout_max = PATIENCE).await;
+    let mut device = house.device().await;
+    tokio::time::sleep(Duration::from_millis(800)).await;
+    start();
+    assert_eq!(line(&mut device).await, "220 n2 ESMTP\r\n");
+    scope.end();
+}
+
+#[tokio::test]
 async fn the_panic_floor_keeps_the_only_one_in() {
     let scope = Scope::new();
     let node = Fake::start("n1", Manner::Slow(Duration::from_millis(500)), &scope).await;

@@ -1,6 +1,7 @@
 //! Finds a backend for one device. SMTP servers speak first, so until a backend's greeting arrives the device has sent
 //! nothing and another backend can take over. One that refuses or closes is replaced. One that is slow stays in the
-//! race: the next one is tried beside it, and the first greeting wins. Each backend is tried at most once.
+//! race: the next one is tried beside it, and the first greeting wins. Each backend is tried once; only a backend that
+//! has refused is tried again, for as long as the device waits for a slow backend anyway.
 
 use std::future::poll_fn;
 use std::io;
@@ -29,6 +30,8 @@ use crate::metrics_names::{RETRIES_TOTAL, RetryReason};
 const FIRST_BYTES_MAX: usize = 512;
 /// Time for a backend to accept the PROXY header or a ClientHello, which fit into an empty socket buffer.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Pause before a backend that has refused the connection is tried again. It may be restarting.
+const REDIAL_AFTER: Duration = Duration::from_millis(500);
 
 /// The client connection that needs a backend.
 #[derive(Clone, Copy)]
@@ -88,6 +91,8 @@ pub(crate) struct Search<'a> {
     /// The newest is last. More than one is rare.
     waiting: SmallVec<[Waiting; 1]>,
     dialling: Vec<Dialling<'a>>,
+    /// Backends whose machines run, and whose port was closed.
+    refused: Vec<Picked>,
     /// Reused for all deadlines, because resetting a timer is cheaper than creating one.
     timer: Pin<Box<Sleep>>,
 }
@@ -100,9 +105,21 @@ impl<'a> Search<'a> {
         hello: Option<Hello>,
         attempts_max: usize,
     ) -> Self {
-        let (tried, waiting, dialling) = (SmallVec::new(), SmallVec::new(), Vec::new());
+        let (tried, waiting, dialling, refused) = (SmallVec::new(), SmallVec::new(), Vec::new(), Vec::new());
         let timer = Box::pin(sleep_until(Instant::now()));
-        Self { pool, outward, caller, hello, attempts_max, turn: pool.rotation.turn(), tried, waiting, dialling, timer }
+        Self {
+            pool,
+            outward,
+            caller,
+            hello,
+            attempts_max,
+            turn: pool.rotation.turn(),
+            tried,
+            waiting,
+            dialling,
+            refused,
+            timer,
+        }
     }
 
     /// Tries one backend after the other until one sends its greeting.
@@ -131,9 +148,7 @@ impl<'a> Search<'a> {
             };
             self.tried.push(Arc::clone(&picked.name));
             let deadline = self.pool.connect_deadline(self.outward.connect_timeout());
-            // Boxed, because it may go on while others are tried.
-            let (outward, address) = (self.outward, Arc::clone(&picked.address));
-            let mut connecting: Connecting<'a> = Box::pin(async move { outward.connect_patiently(&address).await });
+            let mut connecting = self.dial(&picked);
             self.timer.as_mut().reset(Instant::now() + deadline);
             let connected = tokio::select! {
                 biased;
@@ -151,7 +166,7 @@ impl<'a> Search<'a> {
                         Err(fault) => self.blame(&backend, &fault),
                     }
                 }
-                Some(Err(error)) => self.blame(&picked.name, &Fault(RetryReason::Refused, error.to_string())),
+                Some(Err(error)) => self.note_refusal(picked, &error),
                 None => {
                     let cause = format!("no connection in {} ms", deadline.as_millis());
                     self.blame(&picked.name, &Fault(RetryReason::ConnectTimeout, cause));
@@ -160,6 +175,26 @@ impl<'a> Search<'a> {
             }
         }
         false
+    }
+
+    /// Boxed, because it may go on while other backends are tried.
+    fn dial(&self, picked: &Picked) -> Connecting<'a> {
+        let (outward, address) = (self.outward, Arc::clone(&picked.address));
+        Box::pin(async move { outward.connect_patiently(&address).await })
+    }
+
+    fn note_refusal(&mut self, picked: Picked, error: &io::Error) {
+        self.blame(&picked.name, &Fault(RetryReason::Refused, error.to_string()));
+        if error.kind() == io::ErrorKind::ConnectionRefused {
+            self.refused.push(picked);
+        }
+    }
+
+    fn redial(&mut self) {
+        for picked in std::mem::take(&mut self.refused) {
+            let connecting = self.dial(&picked);
+            self.dialling.push(Dialling { picked, connecting });
+        }
     }
 
     /// Whether no backend is left that could answer.
@@ -188,7 +223,7 @@ impl<'a> Search<'a> {
         let backend = Arc::clone(&picked.name);
         let told = match connected {
             Ok(stream) => self.tell(picked, stream).await,
-            Err(error) => Err(Fault(RetryReason::Refused, error.to_string())),
+            Err(error) => return self.note_refusal(picked, &error),
         };
         match told {
             // Not last: the deadline belongs to the newest backend.
@@ -207,7 +242,9 @@ impl<'a> Search<'a> {
                 return Some(Ok(found));
             }
             let until = deadline.unwrap_or_else(|| self.hello.as_ref().map_or_else(Instant::now, Hello::deadline));
-            self.timer.as_mut().reset(until);
+            let redial_at = (is_last && !self.refused.is_empty()).then(|| Instant::now() + REDIAL_AFTER);
+            let redial_at = redial_at.filter(|at| *at < until);
+            self.timer.as_mut().reset(redial_at.unwrap_or(until));
             let (waiting, dialling, device) = (&mut self.waiting, &mut self.dialling, self.caller.device);
             tokio::select! {
                 // A greeting takes priority over a device that leaves at the same moment.
@@ -247,7 +284,10 @@ impl<'a> Search<'a> {
                         deadline = Some(Instant::now() + patience);
                     }
                 }
-                () = &mut self.timer => return self.is_over(deadline.is_some(), is_last, patience),
+                () = &mut self.timer => match redial_at {
+                    Some(_) => self.redial(),
+                    None => return self.is_over(deadline.is_some(), is_last, patience),
+                },
             }
         }
     }
