@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_admin::Jobs;
-use posthouse_core::pki::{Authority, DataKey, KeyType, PkiError, certificate_details, is_issued_by};
+use posthouse_core::pki::{
+    Authority, DataKey, KeyType, PkiError, certificate_details, certificate_starts_at_ms, is_issued_by,
+};
 use posthouse_core::raft::{ProposeError, RaftHandle};
 use posthouse_core::tls::issue_certificate;
 use posthouse_policy::advice::command;
@@ -81,17 +83,19 @@ async fn renew_all(
     result
 }
 
-/// The certificates to renew: the cluster's CA signed them, and they end soon. One that ends together with the CA
-/// stays, because a new one would not last longer.
+/// The certificates to renew: the cluster's CA signed them, and they end soon, or were issued by a clock that was ahead.
+/// One that ends together with the CA stays, because a new one would not last longer.
 fn due(state: &ClusterState, now_ms: i64) -> Vec<Arc<Certificate>> {
     let Some(facts) = &state.facts else { return Vec::new() };
     let Ok((_, _, _, ca_end_ms)) = certificate_details(&facts.ca_pem) else { return Vec::new() };
+    let has_begun = |pem: &str| certificate_starts_at_ms(pem).is_none_or(|start_ms| start_ms <= now_ms);
     let certificates = state.certificates.values().map(|found| &found.value);
     let due = certificates.filter(|certificate| {
-        certificate.not_after_ms.saturating_sub(now_ms) <= RENEW_BEFORE_MS
-            && certificate.not_after_ms < ca_end_ms
-            && now_ms < ca_end_ms
-            && is_issued_by(&certificate.chain_pem, &facts.ca_pem)
+        let ends_soon =
+            certificate.not_after_ms.saturating_sub(now_ms) <= RENEW_BEFORE_MS && certificate.not_after_ms < ca_end_ms;
+        // Before the start of the CA it is this clock that is wrong.
+        let is_early = has_begun(&facts.ca_pem) && !has_begun(&certificate.chain_pem);
+        (ends_soon || is_early) && now_ms < ca_end_ms && is_issued_by(&certificate.chain_pem, &facts.ca_pem)
     });
     due.cloned().collect()
 }
@@ -174,6 +178,13 @@ mod tests {
         assert_eq!(state.certificates["default"].value.not_after_ms, CA_DAYS * DAY_MS);
         assert_eq!(due_on(&state, CA_DAYS - 10), [""; 0]);
         assert_eq!(due_on(&state, CA_DAYS + 10), [""; 0]);
+    }
+
+    #[test]
+    fn a_certificate_from_the_future_is_renewed() {
+        let state = state(&[("default", 1100), ("imported", 1100), ("present", 0)]);
+        assert_eq!(due_on(&state, 5), ["default"]);
+        assert_eq!(due_on(&state, -400), [""; 0], "this clock is behind the CA");
     }
 
     #[test]
