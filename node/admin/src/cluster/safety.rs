@@ -154,9 +154,9 @@ fn cost_of_stop(state: &ClusterState, id: u64, keeps_quorum: bool) -> Option<War
     match state.members.len() {
         _ if keeps_quorum => None,
         1 => Some(Warning::remark(format!("mail is refused while {name} is stopped")).because("it is the only node")),
-        _ => Some(
-            Warning::remark(format!("there is no quorum while {name} is stopped"))
-                .because("changes and messages with two copies wait, and connectors with --shadow require refuse mail"),
-        ),
+        _ => Some(Warning::remark(format!("there is no quorum while {name} is stopped")).because(format!(
+            "changes and the messages of {name} wait, and connectors with --shadow require refuse mail; the other voter \
+             delivers its own messages"
+        ))),
     }
 }
