@@ -18,6 +18,11 @@ impl Survey<'_> {
         self.status.members.iter().zip(self.answers).filter_map(|(member, answer)| Some((member, answer.as_ref()?)))
     }
 
+    /// Whether this node has no state yet. Then it knows nothing of voters, routes and mail.
+    pub(crate) fn is_joining(&self) -> bool {
+        self.status.members.is_empty()
+    }
+
     /// The voters that do not answer, or whose Raft has stopped.
     pub(super) fn absent_voters(&self) -> impl Iterator<Item = &v1::Member> {
         self.status.members.iter().filter(|member| member.voter && (!member.reachable || member.raft_has_stopped))

@@ -82,6 +82,9 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     warnings.extend(failures::warnings(&view.state, &answers));
     warnings.extend(quotas::warnings(context));
     warnings.extend(quotas::held_warning(&view.state, &answers));
+    if survey.is_joining() {
+        warnings.retain(|warning| warning.kind.severity().is_mail_risk());
+    }
     pods::adapt(&mut warnings);
 
     let time = |at_ms| if at_ms > 0 { rfc3339(at_ms) } else { String::new() };
@@ -121,6 +124,10 @@ fn judge(survey: &Survey<'_>, causes: Vec<Warning>, now_ms: i64) -> Verdict {
     found.extend(intake::risks(survey, &causes));
     found.extend(delivery::risks(survey, &causes, now_ms));
     found.splice(..0, causes);
+    if survey.is_joining() {
+        let cause = "it does not have the cluster's state yet; ask another node";
+        found = vec![Warning::new(WarningKind::Unproved, "this node is joining").because(cause)];
+    }
     found.sort_by_key(|risk| risk.kind.severity());
 
     let flows = || survey.answered().filter_map(|(_, answer)| answer.mail.as_ref()?.flow.as_ref());

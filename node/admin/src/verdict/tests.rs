@@ -174,10 +174,20 @@ fn front(letter: char) -> v1::Front {
 
 #[test]
 fn mail_is_refused_if_devices_reach_no_front_with_a_node() {
-    let judged = |letters: &str, causes| judged_with(Vec::new(), letters.chars().map(front).collect(), causes);
+    let judged =
+        |letters: &str, causes| judged_with(vec![member(Vec::new())], letters.chars().map(front).collect(), causes);
     for (letters, is_refused) in [("u", false), ("n", false), ("du", false), ("dU", false), ("d", true), ("Du", true)] {
         assert_eq!(judged(letters, Vec::new()).word.as_str() == "refused", is_refused, "{letters}");
     }
     assert_eq!(judged("d", Vec::new()).found[0].text(), "d has no node for port 25: n1: connection refused");
     assert_eq!(judged("d", vec![Warning::new(WarningKind::NoNode, "all are drained")]).found.len(), 1);
+}
+
+#[test]
+fn a_node_without_a_state_is_joining() {
+    let status = v1::ClusterStatusReply { quorum: 1, ..Default::default() };
+    let survey = Survey { state: &ClusterState::default(), status: &status, answers: &[] };
+    let found = judge(&survey, causes::of_known_causes(&survey, Vec::new()), NOW_MS).found;
+    let told: Vec<_> = found.iter().map(|risk| (risk.summary.as_str(), risk.remedies.len())).collect();
+    assert_eq!(told, [("this node is joining", 0)]);
 }
