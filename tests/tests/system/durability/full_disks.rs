@@ -20,6 +20,7 @@ use posthouse_tests::{
 };
 
 use super::shadow::{shadow_of, until_copied};
+use super::sites::label;
 
 const SOON: Duration = Duration::from_secs(60);
 const QUIET: Duration = Duration::from_secs(30);
@@ -173,6 +174,37 @@ fn a_disk_that_others_fill_completely_recovers() {
         account.duplicates,
         book.refusals()
     );
+}
+
+/// The node with the small disk is the only node at its site.
+#[test]
+#[ignore = "full: CI has the times of the placement"]
+fn copies_return_to_a_site_that_has_room_again() {
+    needs!(Ability::Disks);
+    let disk = Disk::new(400);
+    let place = on_disk(disk.path());
+    let cluster = TestCluster::start_on(&Stage { place: &place, ..Stage::loopback() });
+    label(&cluster, ["north", "north", "south"]);
+    let until_on = |node| until(SOON, "the copies move", || (shadow_of(&cluster, 0) == Some(node)).then_some(()));
+    until_on(NODE);
+
+    let filler = disk.path().join("others");
+    take(&filler, u32::try_from(free_mib(&disk.path())).unwrap() - 10);
+    let (book, refusals) =
+        (Book::default(), || cluster.procs[0].as_ref().unwrap().log_text().matches("no room for more").count());
+    until(SOON, "a copy is refused", || {
+        let _ = super::shadow::load(&cluster, 0, &book, "full").send(1);
+        (refusals() > 0).then_some(())
+    });
+    until_on(1);
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(45) {
+        assert_eq!(shadow_of(&cluster, 0), Some(1), "they have moved to a full disk");
+        std::thread::sleep(Duration::from_secs(1));
+    }
+    assert!(cluster.ctl.status().contains("the copies of n1 are on n2, at the wrong site"));
+    std::fs::remove_file(filler).unwrap();
+    until_on(NODE);
 }
 
 /// One device without a quota sends to a next hop that is down.

@@ -12,6 +12,8 @@ mod power_cut;
 mod restored_machines;
 mod shadow;
 mod sick_starts;
+mod site_outages;
+mod sites;
 mod slow_links;
 mod storm;
 mod whole_copies;

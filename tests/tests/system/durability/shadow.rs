@@ -283,29 +283,6 @@ fn a_machine_that_joins_again_delivers_nothing_twice() {
 }
 
 #[test]
-#[ignore = "extended: a quick test covers its subject"]
-fn an_administrator_lets_the_last_node_deliver() {
-    let (mut cluster, hop) = cluster("require");
-    hop.greets(false);
-    let last = cluster.leader();
-    let book = Book::default();
-    load(&cluster, last, &book, "last").burst(1, 5);
-    for index in (0..3).filter(|index| *index != last) {
-        cluster.kill_node(index);
-    }
-    // The lease of the last node ends before a successor could begin.
-    std::thread::sleep(Duration::from_secs(4));
-    hop.greets(true);
-    std::thread::sleep(Duration::from_secs(4));
-    assert_eq!(book.account(&hop).lost.len(), 5, "another node might have them");
-    let log = cluster.procs[last].as_ref().unwrap().log_text();
-    assert!(!log.contains("a node is lost"), "a proposal would take effect when the others are back");
-    let said = cluster.own_ctl(last).ok(&["node", "deliver-alone", "--yes"]);
-    assert!(said.contains("delivers its messages without a quorum until it is restarted"), "{said}");
-    book.settle(&hop, QUIET).demand_whole();
-}
-
-#[test]
 fn mail_goes_on_without_a_quorum() {
     let (mut cluster, hop) = cluster("prefer");
     let last = cluster.leader();
