@@ -3,6 +3,7 @@
 mod backup;
 mod migration;
 mod proxies;
+mod two_sites;
 mod virtual_machines;
 
 use std::path::Path;
@@ -113,7 +114,7 @@ with contextlib.suppress(OSError):
     while output := os.read(terminal, 4096):
         os.write(1, output)
         unanswered += output
-        for prompt, answer in (rb'\[y/n\] ?\Z', 'y'), (rb'(pass|again|repeat).*: \Z', sys.argv[1]):
+        for prompt, answer in (rb'\[y/n\] ?\Z', 'y'), (rb'type yes.*: \Z', 'yes'), (rb'(pass|again|repeat).*: \Z', sys.argv[1]):
             if re.search(prompt, unanswered.lower()):
                 os.write(terminal, answer.encode() + b'\n')
                 unanswered = b''

@@ -51,12 +51,16 @@ fn deliver(site: &mut Site, ids: &BTreeSet<String>) {
 
 #[track_caller]
 fn nothing_arrived_twice(site: &Site) {
-    site.machine("n1").until("posthousectl queue retry --all; posthousectl queue summary -o json | jq -e '.messages == 0'");
+    site.machine("n1")
+        .until("posthousectl queue retry --all; posthousectl queue summary -o json | jq -e '.messages == 0'");
     assert_eq!(site.mailbox().iter().filter(|message| message.contains("@device.example>")).count(), sent_once(site));
 }
 
 fn sent_once(site: &Site) -> usize {
-    site.arrived().iter().filter(|id| site.mailbox().iter().any(|one| one.contains(&format!("<{id}@device.example>")))).count()
+    site.arrived()
+        .iter()
+        .filter(|id| site.mailbox().iter().any(|one| one.contains(&format!("<{id}@device.example>"))))
+        .count()
 }
 
 pub(super) fn one_and_two_machines_are_restored(site: &mut Site) {
