@@ -280,6 +280,7 @@ impl Front {
                 follows_peers: listed.is_some(),
                 vrrp_peers: listed.unwrap_or_default(),
                 has_keepalived: Some(directives.peers.has_keepalived()),
+                has_no_virtual_ip: directives.peers.has_no_virtual_ip(),
                 is_for_virtual_ip: directives.is_for_virtual_address(listeners),
                 ..reporting.status().report()
             }

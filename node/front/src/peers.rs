@@ -27,6 +27,8 @@ struct Inner {
     /// Whether a refusal came after that view.
     is_refused: bool,
     listed: Option<(Vec<String>, Instant)>,
+    /// Setup has given this machine no virtual IP, by the last word of the service.
+    has_no_virtual_ip: bool,
     /// The last two requests for `/livez`, the older first.
     asked_at: [Option<Instant>; 2],
 }
@@ -52,6 +54,7 @@ impl Peers {
 
     pub(crate) fn exchange(&self, request: PeersRequest) -> PeersReply {
         let mut inner = self.inner();
+        inner.has_no_virtual_ip = request.has_no_virtual_ip;
         inner.listed = request.is_in_use.then(|| (request.listed, Instant::now()));
         if inner.is_fresh() {
             inner.lists.clone()
@@ -64,6 +67,10 @@ impl Peers {
     pub(crate) fn listed(&self) -> Option<Vec<String>> {
         let (listed, at) = self.inner().listed.clone()?;
         (at.elapsed() < LISTED_VALID).then_some(listed)
+    }
+
+    pub(crate) fn has_no_virtual_ip(&self) -> bool {
+        self.inner().has_no_virtual_ip
     }
 
     pub(crate) fn handle_liveness_check(&self) {

@@ -98,14 +98,14 @@ impl Follower {
     }
 
     async fn exchange(&self, listed: &BTreeSet<IpAddr>) -> Result<PeersReply> {
-        let is_in_use = is_keepalived_ours()?
-            || !Path::new(KEEPALIVED_FILE).exists()
-            || Machine::load()?.is_some_and(|machine| !machine.is_by_hand && machine.vips().is_empty());
+        let has_no_virtual_ip =
+            Machine::load()?.is_some_and(|machine| !machine.is_by_hand && machine.vips().is_empty());
+        let is_in_use = is_keepalived_ours()? || !Path::new(KEEPALIVED_FILE).exists() || has_no_virtual_ip;
         let listed =
             if Path::new(MUST_RELOAD).exists() { Vec::new() } else { listed.iter().map(ToString::to_string).collect() };
         // A new connection each time: after a reload of the front, an open connection would stay with its old process.
         let mut front = FrontPeersClient::new(local::channel(self.socket.clone(), CALL_TIMEOUT));
-        let reply = front.exchange(PeersRequest { is_in_use, listed }).await;
+        let reply = front.exchange(PeersRequest { is_in_use, listed, has_no_virtual_ip }).await;
         let silent =
             |cause: &str| Obstacle::new("the front does not answer", cause, "sudo systemctl status posthouse-front");
         Ok(reply.map_err(|status| silent(status.message()))?.into_inner())

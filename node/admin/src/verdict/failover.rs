@@ -110,7 +110,7 @@ fn standby(front: &v1::Front) -> Standby {
     match report.has_keepalived {
         // An older version cannot tell.
         None => Standby::Able,
-        Some(false) if !report.is_for_virtual_ip && !report.follows_peers => Standby::Apart,
+        Some(false) if report.has_no_virtual_ip || !report.is_for_virtual_ip && !report.follows_peers => Standby::Apart,
         _ if report.draining => Standby::Drained,
         Some(false) => Standby::LacksKeepalived,
         Some(true) if !report.ready && report.backends.iter().all(|backend| !backend.up) => Standby::LacksNodes,
@@ -158,8 +158,8 @@ fn lack_of_room(survey: &Survey<'_>, member: &v1::Member) -> Option<Warning> {
 mod tests {
     use super::*;
 
-    /// A machine for each letter. Its front has keepalived, lacks it, is drained, silent, older, or in another network.
-    /// The first front has the virtual IP.
+    /// A machine for each letter. Its front has keepalived, lacks it, is drained, silent, older, in another network,
+    /// or was set up with no virtual IP. The first front has the virtual IP.
     fn status(letters: &str) -> v1::ClusterStatusReply {
         let front = |(number, letter): (usize, char)| {
             let report = v1::FrontReport {
@@ -167,6 +167,7 @@ mod tests {
                 draining: letter == 'd',
                 has_keepalived: (letter != 'o').then_some(matches!(letter, 'k' | 'd')),
                 is_for_virtual_ip: letter != 'a',
+                has_no_virtual_ip: letter == 'n',
                 virtual_addresses: Vec::from_iter((number == 1).then(|| "10.0.0.25".to_owned())),
                 ..Default::default()
             };
@@ -197,7 +198,7 @@ mod tests {
     #[test]
     fn a_front_without_its_keepalived_is_named() {
         let named = |letters| warnings(&status(letters)).iter().map(Warning::path).collect::<Vec<_>>();
-        assert_eq!(named("klalo"), ["front/f2", "front/f4"]);
+        assert_eq!(named("klalon"), ["front/f2", "front/f4"]);
         assert_eq!(named("lll"), [""; 0], "something else moves the address");
     }
 }
