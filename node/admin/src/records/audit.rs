@@ -95,6 +95,9 @@ impl<'a> Audit<'a> {
                 Err(status) => (0, carried(status).map_or_else(|| status.code().to_string(), |problem| problem.code)),
             };
             self.context.journal.audit.record(action, self.repeat);
+            if self.context.journal.is_ending() {
+                return Err(Status::unavailable("this node has stopped, and cannot write the audit log"));
+            }
         }
         if self.waits {
             self.context.journal.replicate().await;

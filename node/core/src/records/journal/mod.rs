@@ -10,7 +10,7 @@ mod writer;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -107,6 +107,7 @@ pub struct Journal {
     free_bytes: AtomicU64,
     /// What was deleted to make room for mail, and would need room again.
     shed_bytes: AtomicU64,
+    is_ending: AtomicBool,
 }
 
 impl Journal {
@@ -131,6 +132,7 @@ impl Journal {
             disk_bytes: AtomicU64::new(u64::MAX),
             free_bytes: AtomicU64::new(u64::MAX),
             shed_bytes: AtomicU64::new(0),
+            is_ending: AtomicBool::new(false),
         });
         journal.follow_zone();
         scope.spawn_until_ended(writer::run(Arc::clone(&journal), now_ms()));
@@ -185,6 +187,7 @@ impl Journal {
 
     /// For a node that stops and has no sessions or deliveries left: ends its journal, and lets the members fetch it.
     pub async fn end(self: &Arc<Self>) {
+        self.is_ending.store(true, Ordering::SeqCst);
         if matches!(timeout(HAND_OVER_MAX, self.change(Writer::end)).await, Ok(Ok(()))) {
             let calls: Vec<_> = self.links.borrow().values().map(Link::ask_to_pull).collect();
             let _ = timeout(HAND_OVER_MAX, join_all(calls)).await;
@@ -199,6 +202,12 @@ impl Journal {
         };
         let _ = timeout(HAND_OVER_MAX * 2, close).await;
         self.open.send_replace(None);
+    }
+
+    /// Whether a record that was just added may miss the last write of this process.
+    #[must_use]
+    pub fn is_ending(&self) -> bool {
+        self.is_ending.load(Ordering::SeqCst)
     }
 
     /// Notes that a node which took no clients was removed, and that it has recorded nothing after `at_ms`.
