@@ -82,8 +82,11 @@ pub fn find_gaps(heads: &[&Head], members: &BTreeMap<String, Tail>, kind: Kind, 
         };
         // The following journal, and the time from which its disk lacks nothing.
         let mut next: Option<(&Head, i64)> = None;
+        // Whether the following journal began on an old copy of the disk. It does not know what came after that copy.
+        let mut is_next_restored = false;
         for head in journals.into_iter().rev() {
-            let chained = next.filter(|(next, _)| next.continues(head));
+            let chained = next.filter(|(next, _)| next.continues(head) && !is_next_restored);
+            is_next_restored = next.is_some_and(|(next, _)| next.has_gone_back);
             let end = match (next, tail) {
                 (Some((next, from_ms)), _) if chained.is_some() && from_ms < next.began_ms => {
                     Some((from_ms, next.cause_before))
@@ -151,6 +154,20 @@ mod tests {
     fn head(node: &str, node_id: u64, began_ms: i64, complete_to_ms: i64) -> Head {
         let (node, cause_before) = (node.to_owned(), GapCause::DiskReplaced);
         Head { id: node_id, node, node_id, began_ms, complete_to_ms, cause_before, ..Head::default() }
+    }
+
+    #[test]
+    fn a_disk_that_has_gone_back_leaves_a_gap() {
+        let gaps = |has_gone_back| {
+            let follow = |id, began_ms, complete_to_ms| {
+                let covers_from_ms = [(Kind::TRACKING, 0)].into();
+                Head { id, previous: Some((id - 1, 0)), covers_from_ms, ..head("n1", 1, began_ms, complete_to_ms) }
+            };
+            let heads = [&head("n1", 1, 0, 100), &follow(2, 500, 510), &Head { has_gone_back, ..follow(3, 510, 900) }];
+            let gaps = find_gaps(&heads, &[("n1".to_owned(), Tail::Current(3))].into(), Kind::TRACKING, 0);
+            gaps.into_iter().map(|gap| (gap.from_ms, gap.to_ms)).collect::<Vec<_>>()
+        };
+        assert_eq!([gaps(false), gaps(true)], [vec![], vec![(100, 500)]]);
     }
 
     #[test]

@@ -29,6 +29,9 @@ pub struct Head {
     pub is_import: bool,
     /// It was compared with the tracking in the spool.
     pub is_refilled: bool,
+    /// The disk has gone back in time. The process before this one began with the old data, and noticed that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_gone_back: bool,
     /// The journal before it on the same disk, with the position that the disk had.
     pub previous: Option<(JournalId, u64)>,
     /// Times before `began_ms` from which the node lacks nothing.
