@@ -54,8 +54,8 @@ pub(crate) struct Seen {
     /// When a node first saw that the cluster had dropped it. `None` also if no node has seen that happen.
     #[serde(default)]
     gone_ms: Option<i64>,
-    /// This process has seen it as the disk of a member.
-    #[serde(skip)]
+    /// It was the disk of a member at this node's last look, which may have been before `recover`.
+    #[serde(default)]
     was_present: bool,
 }
 
@@ -163,14 +163,14 @@ impl Registry {
     fn follow(&mut self, state: &ClusterState, now_ms: i64) {
         for seen in &mut self.disks {
             let member = state.members.get(&seen.disk.node_id).filter(|_| !seen.is_replaced);
-            let before = (seen.is_drained, seen.gone_ms);
+            let before = (seen.is_drained, seen.gone_ms, seen.was_present);
             match member {
                 Some(found) => (seen.is_drained, seen.gone_ms) = (found.value.state == MemberState::Draining, None),
                 None if seen.was_present => _ = seen.gone_ms.get_or_insert(now_ms),
                 None => {}
             }
             seen.was_present = member.is_some();
-            self.is_unsaved |= before != (seen.is_drained, seen.gone_ms);
+            self.is_unsaved |= before != (seen.is_drained, seen.gone_ms, seen.was_present);
         }
     }
 
