@@ -199,7 +199,7 @@ mod tests {
             ("posthousectl status --strict 5s", ["unexpected argument '5s'", "usage: posthousectl status"]),
             ("posthousectl setup", ["unknown command: posthousectl setup", "sudo posthouse setup"]),
             ("posthousectl domain show", ["missing: DOMAIN", "usage: posthousectl domain show DOMAIN"]),
-            ("posthousectl queue list --state lost", ["'lost' is not valid for --state", "ready, retry, active, held"]),
+            ("posthousectl queue list --state gone", ["'gone' is not valid for --state", "ready, retry, active, held"]),
             ("posthousectl queue list --older-than 5", ["'5' is not valid for --older-than", "5s, 5m, 5h or 5d"]),
             (
                 "posthousectl --context queue queue list --limit 0",

@@ -388,7 +388,7 @@ fn messages_are_looked_for_by_their_subject_and_by_how_far_they_came() {
         let messages = &asked[0]["letters"];
         assert_eq!((&messages["sender"], &messages["subject"]), (&json!("@corp.example"), &json!("MFP-3")));
         assert_eq!(messages["status"], json!("partial"));
-        let ran = bench.run(&format!("{command} --status lost")).exits(2);
+        let ran = bench.run(&format!("{command} --status gone")).exits(2);
         assert!(ran.err.contains("deferred"), "{}", ran.err);
     }
 }
