@@ -123,6 +123,7 @@ fn the_larger_site_is_destroyed_behind_a_cut(sites: &mut Sites) {
     sites.go_on(&[2]);
     sites.rebuild_from_n3();
     assert_eq!(sites.close("2+1, link cut, then north destroyed and rebuilt", REBUILD_COMMANDS), (NEW, 0, 0));
+    assert!(sites.ctl(2).status().contains("nothing is known of n1 from"));
 }
 
 fn one_site_is_cut_off(sites: &mut Sites) {
