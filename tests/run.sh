@@ -195,7 +195,7 @@ check_licences() {
 
 # The extended checks that no busy processor disturbs.
 check_the_rest() {
-    with_lints tests/simulation/run.sh --unoptimised --count 73
+    with_lints tests/simulation/run.sh --unoptimised --count 80
     # Not of the workspace, and built from its sources: what they need must be there too.
     cargo check --locked --quiet --manifest-path tests/fuzz/Cargo.toml
     check_licences

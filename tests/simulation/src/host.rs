@@ -227,10 +227,15 @@ impl Host {
     pub(crate) fn replace(&self, part: &str, copy: Option<&Path>) {
         self.crash();
         let path = self.dir().join(part);
+        let before = self.identity();
         let _ = fs::remove_dir_all(&path);
-        rights::forget(self.number);
-        let Some(copy) = copy else { return places::after_lost_disk(self) };
-        let _ = fs::rename(copy, path.components().as_path());
+        let _ = copy.map(|copy| fs::rename(copy, path.components().as_path()));
+        if before.is_none() || self.identity() != before {
+            rights::forget(self.number);
+        }
+        if copy.is_none() {
+            return places::after_lost_disk(self);
+        }
         self.returned_ms.set(Some(true_ms()));
         places::after_fault(self);
     }

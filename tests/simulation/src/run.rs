@@ -42,6 +42,7 @@ pub(crate) fn one_seed(arguments: &Arguments) -> ! {
         }
         world.spawn(devices::send_mail(world));
         world.spawn(checks::records::refuse_and_search(world));
+        world.spawn(checks::returns::watch(world));
         world.spawn(administrator::sample_quorum(world));
         let care = Care::new(world);
         let strike = async {

@@ -1,11 +1,13 @@
 //! What the run knows about each message, and the checks of `docs/internals/simulation.md` that follow each event.
 
 mod epochs;
+mod lost;
 pub(crate) mod orders;
 pub(crate) mod places;
 pub(crate) mod reach;
 pub(crate) mod records;
 pub(crate) mod repeats;
+pub(crate) mod returns;
 pub(crate) mod rights;
 pub(crate) mod signals;
 pub(crate) mod single;

@@ -233,7 +233,9 @@ fn update(host: usize, id: u64, is_written: bool) {
         if !record.is_report {
             message.wants_copy |= wants_copy && message.ever.is_empty();
             message.ever.extend((!record.place_for.is_empty()).then_some(host));
-            let was_own = before.as_ref().is_some_and(|before| before.is_queued || before.is_quarantined);
+            // A successor may have had an older record in quarantine.
+            let is_known_tenure = message.tenures.contains_key(&(host, record.tenure));
+            let was_own = before.as_ref().is_some_and(|one| one.is_queued || one.is_quarantined && is_known_tenure);
             if record.is_queued && !was_own {
                 let since_ms = message.tenures.entry((host, record.tenure)).or_insert_with(true_ms);
                 *since_ms = if is_written { true_ms() } else { *since_ms };
@@ -385,10 +387,10 @@ fn is_replaced_by_report(before: &Message, after: &Message) -> bool {
 
 /// A report that cannot be delivered ends there. Returns the recipients that it was about.
 fn of_expired_report<'a>(before: &'a Message, after: &Message, host: usize) -> Vec<&'a str> {
-    let ended = before
-        .records
-        .iter()
-        .filter(|(key, record)| record.is_report && record.is_queued && !after.records.contains_key(key));
+    // An older copy on the same machine stays, without the content.
+    let is_gone =
+        |key| after.records.get(key).is_none_or(|now: &Record| !now.is_queued && !now.is_quarantined && now.is_damaged);
+    let ended = before.records.iter().filter(|(key, record)| record.is_report && record.is_queued && is_gone(key));
     let ids: Vec<&str> = ended.filter(|_| was_ahead_by(host, 5)).map(|(_, record)| &*record.id).collect();
     let is_named =
         |to: &&str| before.records.values().any(|record| ids.contains(&&*record.id) && record.is_place_for(to));

@@ -21,6 +21,8 @@ pub(crate) enum Effect {
     Nothing,
     /// Connectors are disabled, or want no copies.
     Uncopies,
+    /// A machine's clock is wrong.
+    SetsClock,
     /// A machine's queue moves, as planned.
     Moves,
     /// It also leaves, with its message tracking.
@@ -34,7 +36,7 @@ pub(crate) enum Effect {
     Forgets,
     /// An administrator lets a node deliver without the lease.
     Unfences,
-    /// Older data come back on a machine.
+    /// Older data come back on a machine, and no witness has told it in time.
     TurnsBack,
     /// One machine goes on without the others, which join it later.
     BeginsAgain,
@@ -42,7 +44,7 @@ pub(crate) enum Effect {
 
 impl Effect {
     pub(crate) fn disturbs(self) -> bool {
-        !matches!(self, Self::Nothing | Self::Uncopies)
+        !matches!(self, Self::Nothing | Self::Uncopies | Self::SetsClock)
     }
 }
 
@@ -77,6 +79,16 @@ pub(crate) fn begins(host: usize, effect: Effect) -> usize {
 
 pub(crate) fn ends(number: usize) {
     FAULTS.with_borrow_mut(|faults| faults[number].until_ms = true_ms());
+}
+
+/// Gives a fault another effect, from its beginning.
+pub(crate) fn change(number: usize, effect: Effect) {
+    FAULTS.with_borrow_mut(|faults| faults[number].effect = effect);
+}
+
+/// Lets a fault that has had no effect begin now.
+pub(crate) fn begins_now(number: usize, effect: Effect) {
+    FAULTS.with_borrow_mut(|faults| faults[number] = Struck { effect, from_ms: true_ms(), ..faults[number] });
 }
 
 /// Lets a fault last until `status` has shown each of these machines as a member that is well.

@@ -150,6 +150,9 @@ pub(crate) async fn after_calm(world: &'static World, status: &v1::ClusterStatus
         if let Some((answer, gaps)) = answers.first().filter(|_| answers.len() == members.len() && unlike.is_none()) {
             narrow(world, answer, gaps);
             count("records compared", answer.facts.len() as u64);
+            let is_unknown = |number: &usize| answer.statuses.get(number).is_some_and(|status| status == "unknown");
+            let counted = answer.counts.iter().filter(|(_, counts)| counts.0 > 0).map(|(number, _)| *number);
+            super::lost::after_calm(world, members[0], counted.filter(is_unknown)).await;
             return parts_add_up(world, &members, answer).await;
         }
         if true_ms() > deadline_ms {
@@ -218,7 +221,6 @@ fn missing(answer: &Answer) -> Vec<Event> {
 fn complete(world: &World, host: &Host, answer: &Answer, gaps: &Gaps) {
     let cluster_id = host.identity().map(|one| one.cluster_id).unwrap_or_default();
     for event in missing(answer).into_iter().filter(|event| event.cluster_id == cluster_id) {
-        let gaps_of_counts = &gaps[1];
         let gaps = &gaps[match event.fact {
             Fact::Tracked(_) => 0,
             Fact::Counted(_) => 1,
@@ -229,30 +231,24 @@ fn complete(world: &World, host: &Host, answer: &Answer, gaps: &Gaps) {
             gap.node.is_empty() || gap.cause == "unreadable" || gap.node == world.hosts[event.host].name
         };
         let (from, to) = (rfc3339(event.clock_ms.0), rfc3339(event.clock_ms.1));
-        // After a crash only the spool has the tracking of that time.
-        let is_in_crash = gaps_of_counts
-            .iter()
-            .filter(is_of_node)
-            .any(|gap| gap.cause == "crash" && gap.from <= to && gap.to >= from);
         let faults = reach::since(event.true_ms);
         let is_after =
             |effects: &[Effect]| faults.iter().any(|one| one.is_on(event.host) && effects.contains(&one.effect));
         if gaps.iter().filter(is_of_node).any(|gap| gap.from <= to && (gap.to.is_empty() || gap.to >= from)) {
             count("records missing in a named gap", 1);
-        } else if world.plan.count(Kind::ClockJumps) + world.plan.count(Kind::ClockDrifts) > 0 {
+        } else if has_wrong_clock(&event, gaps.iter().filter(is_of_node).any(|gap| gap.cause == "removed")) {
             excuse("a wrong clock has moved a record or a gap");
         } else if event.is_removed
             || gaps.iter().filter(is_of_node).any(|gap| gap.cause == "removed" && gap.to < to)
                 && is_after(&[Effect::Forgets, Effect::Leaves, Effect::BeginsAgain])
         {
             excuse("a node has recorded something after its removal");
-        } else if (world.plan.count(Kind::IgnoredSyncs) > 0 || world.plan.count(Kind::OldSpool) > 0 && is_in_crash)
-            && matches!(event.fact, Fact::Tracked(_))
-            && is_after(&[Effect::TurnsBack])
+        } else if is_after(&OLD_DATA)
+            && (!world.plan.is_story_alone
+                || event.host == world.plan.nodes
+                || world.plan.count(Kind::OldDirectory) > 2)
         {
-            excuse("a spool has lost synced tracking unnoticed");
-        } else if is_after(&OLD_DATA) && (!world.plan.is_story_alone || event.host == world.plan.nodes) {
-            excuse("old data or a clone have taken a journal that no other node knew");
+            excuse("old data or a clone have taken records that no other node knew");
         } else {
             fail("complete", None, &format!("{} lacks {event:?} of {to}, and names only {gaps:?}", host.name));
         }
@@ -275,6 +271,11 @@ fn complete(world: &World, host: &Host, answer: &Answer, gaps: &Gaps) {
             }
         }
     }
+}
+
+/// Whether a wrong clock has given the time of an event or of its gap. Any node may have noted the time of a removal.
+fn has_wrong_clock(event: &Event, has_removal: bool) -> bool {
+    reach::since(0).iter().any(|fault| fault.effect == Effect::SetsClock && (fault.host == event.host || has_removal))
 }
 
 fn deliveries(number: usize) -> u64 {

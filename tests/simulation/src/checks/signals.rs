@@ -234,6 +234,10 @@ pub(crate) fn loss_is_told() {
     TOLD_MS.set(true_ms());
 }
 
+pub(super) fn was_loss_told_since(since_ms: u64) -> bool {
+    TOLD_MS.get() >= since_ms
+}
+
 /// The check *told*: a message that was lost before `asked_ms`, of which no status has told.
 pub(crate) fn untold_loss(status: &v1::ClusterStatusReply, asked_ms: u64) -> Option<usize> {
     let losses: Vec<Loss> =

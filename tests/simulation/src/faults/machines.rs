@@ -10,7 +10,7 @@ use posthouse_simulated_machine::{lock, net, true_ms};
 use super::{FOR_GOOD, Kind, Miss, Strike, procedures};
 use crate::checks::places::{self, Part};
 use crate::checks::reach::{self, Effect};
-use crate::checks::{self, records, signals, verdict};
+use crate::checks::{self, records, returns, signals, verdict};
 use crate::host::Host;
 use crate::outside::FLOODER;
 use crate::outside::devices::{self, Mail};
@@ -50,7 +50,9 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
         Kind::LostWrites => strike.while_down(|host| host.cut_power(true)).await,
         Kind::IgnoredSyncs => {
             host.cut_power(true);
+            returns::suspect(host);
             strike.while_down(Host::forget_syncs).await;
+            returns::on_return(world, host, strike.noted, None);
         }
         Kind::HideVolume => strike.hide_volume().await,
         Kind::Destroy => strike.while_down(|host| host.replace("", None)).await,
@@ -187,6 +189,13 @@ fn has_half_a_pull(host: &Host) -> bool {
         .any(|replica| replica["highest"].as_u64() > replica["head"]["position"].as_u64())
 }
 
+/// The last write that a sync of the spool has confirmed, by its own mark.
+fn synced_writes(host: &Host) -> u64 {
+    let text = std::fs::read(host.dir().join("spool/CONFIRMED")).unwrap_or_default();
+    let write = |at: usize| str::from_utf8(text.get(at..at + 20)?).ok()?.parse().ok();
+    write(0).max(write(512)).unwrap_or(0)
+}
+
 fn start(host: &Host) {
     if !host.is_given_up.get() {
         host.start();
@@ -293,10 +302,18 @@ impl Strike {
     /// Puts a copy back that was made when the fault began.
     async fn turn_back(&mut self, part: &str) {
         let copy = PathBuf::from(format!("copy-{}", self.random.number()));
-        self.host.copy(part, &copy);
-        if self.passes().await {
-            self.host.replace(part, Some(&copy));
-            self.host.start();
+        let Self { world, host, noted, lasts_ms, .. } = *self;
+        let (copied_ms, copied_writes) = (true_ms(), synced_writes(host));
+        host.copy(part, &copy);
+        reach::change(noted, Effect::Nothing);
+        sleep(lasts_ms.saturating_sub(returns::WITNESSED_MS)).await;
+        let has_written = synced_writes(host) > copied_writes;
+        sleep(lasts_ms.min(returns::WITNESSED_MS)).await;
+        if !host.is_given_up.get() {
+            reach::begins_now(noted, Effect::TurnsBack);
+            host.replace(part, Some(&copy));
+            host.start();
+            returns::on_return(world, host, noted, has_written.then_some(copied_ms));
         }
     }
 
@@ -309,6 +326,7 @@ impl Strike {
         let noted = reach::begins(spare.number, Effect::TurnsBack);
         let copy = PathBuf::from(format!("copy-{}", self.random.number()));
         self.host.copy("", &copy);
+        returns::suspect(self.host);
         spare.replace("", Some(&copy));
         spare.start();
         sleep(self.lasts_ms).await;

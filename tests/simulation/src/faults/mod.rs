@@ -58,14 +58,16 @@ kinds! {
     Destroy: Forgets, DestroyInPull: Forgets, NewSpool: Forgets, Repair: Forgets, HideVolume: Forgets,
     IgnoredSyncs: TurnsBack, LostWrites: TurnsBack, OldSpool: TurnsBack, OldDirectory: TurnsBack, Clone: TurnsBack,
 
-    Cut: InterruptsAll, Isolate: Interrupts, Reset: Interrupts, SlowLink: InterruptsAll, ClockJumps: Nothing,
-    ClockDrifts: Nothing,
+    Cut: InterruptsAll, Isolate: Interrupts, Reset: Interrupts, SlowLink: InterruptsAll, ClockJumps: SetsClock,
+    ClockDrifts: SetsClock,
 
     Burst: Nothing, Flood: InterruptsAll, HopDefers: Nothing, HopIsSlow: Nothing, HopIsSilent: Nothing,
     HopIsGone: Nothing, HopIsDown: Nothing,
 
     Drain: Nothing, MoveQueue: Moves, Remove: Leaves, RemoveByForce: Forgets, JoinAgain: Forgets, Recover: BeginsAgain,
-    Restore: BeginsAgain, NewCluster: BeginsAgain, DeliverAlone: Unfences, Label: Nothing, CopiesUnwanted: Uncopies,
+    Restore: BeginsAgain, RestoreAgain: BeginsAgain,
+    NewCluster: BeginsAgain, DeliverAlone: Unfences, DeliverCopies: Unfences,
+    Label: Nothing, CopiesUnwanted: Uncopies,
     Withdraw: Nothing, Hold: Nothing, Delete: Nothing, Redirect: Nothing, Bounce: Nothing,
     Resend: Nothing, ResendElsewhere: Nothing, Purge: Nothing, Quota: Nothing, SmallBound: Nothing,
     // Each step notes its own effect.
@@ -82,6 +84,8 @@ impl Kind {
             JoinAgain => nodes > 2,
             // It needs the long pull that its story prepares.
             DestroyInPull => false,
+            // It needs the restore that its story begins with.
+            RestoreAgain => false,
             _ => !self.is_rolling() || nodes > 2,
         }
     }
@@ -134,6 +138,7 @@ pub(crate) enum Target {
     Next(usize),
     /// The founder, which mostly leads, and which a machine that joins asks first.
     First,
+    Second,
     Last,
 }
 
@@ -286,6 +291,7 @@ async fn strike(world: &'static World, number: usize, fault: Fault) {
         Target::Third => (0..nodes).find(|other| ![hero, shadow()].contains(other)).unwrap_or(hero),
         Target::Next(places) => (hero + places) % nodes,
         Target::First => 0,
+        Target::Second => 1,
         Target::Last => nodes - 1,
     }];
     if !host.is_given_up.get() {
@@ -337,6 +343,8 @@ impl Strike {
             // The other machines may go on as a second cluster, or with the connectors as they were.
             Effect::BeginsAgain | Effect::Uncopies => reach::ends_when_healed(noted, world.nodes()),
             Effect::Forgets | Effect::Leaves | Effect::TurnsBack => reach::ends_when_healed(noted, met),
+            // The order lasts until the node has a quorum again.
+            Effect::Unfences => reach::ends_when_healed(noted, met),
             _ => reach::ends(noted),
         }
     }

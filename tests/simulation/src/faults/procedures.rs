@@ -9,6 +9,7 @@ use crate::checks::orders::{self, Order};
 use crate::checks::signals::{self, Signal};
 use crate::checks::{places, records, repeats, single};
 use crate::host::Host;
+use crate::journal;
 use crate::outside::administrator::{self, Error, admin, local, member};
 use crate::outside::devices::{self, Mail};
 use crate::outside::{Connector, OUTSIDE, next_hop, withdrawn_device};
@@ -75,15 +76,13 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
             administrator::join(world, host).await?;
         }
         Kind::Recover | Kind::Restore | Kind::NewCluster => strike.begin_again().await?,
-        Kind::DeliverAlone => {
-            let (process, done) =
-                (host.machine.process(), local!(world, host, deliver_alone, v1::DeliverAloneRequest {}));
+        Kind::RestoreAgain => strike.restore_again().await?,
+        Kind::DeliverAlone | Kind::DeliverCopies => {
+            let done = match kind {
+                Kind::DeliverAlone => local!(world, host, deliver_alone, v1::DeliverAloneRequest {}).map(drop),
+                _ => local!(world, host, deliver_copies, v1::DeliverCopiesRequest { dry_run: false }).map(drop),
+            };
             sleep(lasts_ms).await;
-            // It holds until a restart.
-            if host.machine.process() == process && host.is_running() {
-                host.crash();
-                host.start();
-            }
             done?;
         }
         Kind::Label => {
@@ -128,6 +127,13 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
         _ => rolling::strike(strike).await?,
     }
     Ok(())
+}
+
+fn restore(host: &Host) {
+    host.offline("restore", |config| {
+        app::restore(config, administrator::BACKUP.as_ref(), administrator::PASSPHRASE, None)
+    });
+    host.start();
 }
 
 impl Strike {
@@ -181,12 +187,7 @@ impl Strike {
         }
         match kind {
             Kind::Recover => administrator::recover(host),
-            Kind::Restore => {
-                let restore =
-                    |config: &_| app::restore(config, administrator::BACKUP.as_ref(), administrator::PASSPHRASE, None);
-                host.offline("restore", restore);
-                host.start();
-            }
+            Kind::Restore => restore(host),
             _ => {
                 // With `[join]` no node creates a cluster while another one may be a member.
                 for other in others.iter().filter(|_| world.plan.has_secret) {
@@ -205,6 +206,29 @@ impl Strike {
             administrator::join(world, other).await?;
         }
         Ok(())
+    }
+
+    /// In a restored cluster of two, this machine restores the same backup once more. The other node goes on calling it.
+    async fn restore_again(&mut self) -> Result<(), Error> {
+        let Self { world, host, .. } = *self;
+        let _alone = world.administrator.lock().await;
+        let other = &world.nodes()[1 - host.number];
+        administrator::leave(world, host).await?;
+        restore(host);
+        sleep(self.lasts_ms).await;
+        let state = local!(world, other, local_status, v1::LocalStatusRequest {})?.state;
+        if state == "removed" && world.plan.is_story_alone {
+            journal::fail(
+                "single",
+                None,
+                &format!("{} counts as removed by another restore of its backup", other.name),
+            );
+        }
+
+        signals::on_rebuild(&[other]);
+        administrator::lead_from(world, host);
+        administrator::leave(world, other).await?;
+        administrator::join(world, other).await
     }
 
     /// Gives an order about three messages that wait or are kept on this machine.

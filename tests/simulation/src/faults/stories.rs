@@ -2,7 +2,7 @@
 
 use super::FOR_GOOD;
 use super::Kind::{self, *};
-use super::Target::{self, First, Hero, Last, Next, Shadow, Third};
+use super::Target::{self, First, Hero, Last, Next, Second, Shadow, Third};
 use crate::outside::Connector::{self, Off, Prefer, Require};
 
 pub(crate) struct Story {
@@ -595,6 +595,67 @@ pub(crate) const STORIES: &[Story] = &[
     Story {
         name: "the next hop defers everything",
         steps: &[(5, HopDefers, Hero, 95), (6, Burst, Hero, 0), (8, Burst, Hero, 0)],
+        ..ANY
+    },
+    Story {
+        name: "a snapshot returns after deliveries, deletions and a withdrawn right",
+        nodes: &[2, 3, 3],
+        steps: &[(8, Burst, Hero, 0), (10, OldDirectory, Hero, 35), (12, Delete, Hero, 0), (14, Withdraw, Hero, 45)],
+        ..ANY
+    },
+    Story {
+        name: "a snapshot returns while the leader is down",
+        nodes: &[3],
+        steps: &[
+            (0, OldDirectory, Last, 17),
+            (5, Isolate, Second, 9),
+            (8, Label, Hero, 0),
+            (9, Withdraw, Hero, 40),
+            (12, Crash, First, 20),
+        ],
+        ..ANY
+    },
+    Story {
+        name: "the snapshots of a node and its shadow return",
+        nodes: &[3],
+        steps: &[
+            (0, OldDirectory, First, 15),
+            (0, OldDirectory, Second, 15),
+            (5, Burst, First, 0),
+            (6, Withdraw, Hero, 30),
+            (13, Crash, First, 9),
+            (13, Crash, Second, 9),
+        ],
+        ..ANY
+    },
+    Story {
+        name: "all machines return from snapshots that are seconds apart",
+        nodes: &[2, 3, 3],
+        steps: &[
+            (0, OldDirectory, First, 20),
+            (5, OldDirectory, Second, 15),
+            (10, OldDirectory, Last, 10),
+            (12, Label, Hero, 0),
+        ],
+        ..ANY
+    },
+    Story {
+        name: "two restores of one backup meet",
+        nodes: &[2],
+        steps: &[(0, Restore, Hero, 2), (30, RestoreAgain, Hero, 10)],
+        ..ANY
+    },
+    Story {
+        name: "the leader dies while a replacement catches up",
+        nodes: &[3],
+        steps: &[(0, Destroy, Last, 1), (2, Crash, First, 8)],
+        has_secret: true,
+        ..ANY
+    },
+    Story {
+        name: "the larger site is lost, and a survivor delivers its copies",
+        nodes: &[3],
+        steps: &[(0, Burst, Hero, 0), (2, Crash, Hero, 35), (2, Crash, Third, 35), (14, DeliverCopies, Shadow, 5)],
         ..ANY
     },
 ];

@@ -12,6 +12,7 @@ use super::administrator::{self, admin, local};
 use super::forming;
 use crate::checks::reach::{self, Effect};
 use crate::checks::{self, orders, places, signals};
+use crate::faults::Kind;
 use crate::host::Host;
 use crate::journal::{self, fail};
 use crate::world::{Stage, World, sleep, until};
@@ -298,7 +299,8 @@ impl Care {
             return self.restart(host);
         }
         use Effect::{BeginsAgain, Forgets, Leaves, TurnsBack};
-        if !reach::any_since(self.whole_ms.get(), &[Forgets, Leaves, TurnsBack, BeginsAgain]) {
+        let has_only_older_data = world.plan.is_story_alone && world.plan.count(Kind::OldDirectory) > 0;
+        if has_only_older_data || !reach::any_since(self.whole_ms.get(), &[Forgets, Leaves, TurnsBack, BeginsAgain]) {
             fail("progress", None, "there is no leader although all members run");
         }
         self.act("the majority is lost");
