@@ -1,9 +1,12 @@
 //! Searches all short histories of one message on three nodes, breadth first, for a loss or a double delivery.
 //!
 //! The replicated state is the real one: changes go through `apply`, and successors are chosen as the leader does it.
-//! The nodes are a model of the code that moves messages, and so its specification: each step of [`Search::steps`] is
-//! something that a node may do at any time. A step is one moment here. `lease_model_tests` has the leases, and the
-//! simulation has delays and outdated states.
+//! The nodes are a model: each step of [`Search::steps`] is something that a node may do at any time, in one moment.
+//!
+//! The search shows that the state alone always lists a place of the message, because a node of the model may delete
+//! every record that the state does not list. A real node deletes less: it also needs a receipt (`receipt::judge`).
+//! Receipts, quarantine, delays, outdated states and disks that go back in time are not modelled; the simulation has
+//! them. `lease_model_tests` has the leases.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
