@@ -1,11 +1,11 @@
 //! Calls between members: Raft, copies, journals and counts. Each call and each answer has one header, which names the
 //! cluster and both members. An address and a name outlive a member, so only its id says who is meant. The header also
-//! carries the marks by which a member notices that its disk has gone back in time (`witness.rs`).
+//! carries the marks by which a member notices that its disk has gone back in time (`marks.rs`).
 //!
 //! A call without a header comes from a version before 0.5.0, and only its certificate is checked.
 
+mod marks;
 mod transport;
-mod witness;
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+pub use marks::{MarkKeeper, Marks};
 pub use transport::{Admitting, MemberChannel};
-pub use witness::{Marks, Witness};
 
 use crate::pki::{PeerIdentity, PeerInfo};
 
@@ -33,7 +33,7 @@ struct Inner {
     cluster_id: String,
     node_id: u64,
     views: watch::Receiver<Arc<StateView>>,
-    witness: Witness,
+    marks: MarkKeeper,
 }
 
 impl MemberCalls {
@@ -41,14 +41,14 @@ impl MemberCalls {
         cluster_id: String,
         node_id: u64,
         views: watch::Receiver<Arc<StateView>>,
-        witness: Witness,
+        marks: MarkKeeper,
     ) -> Self {
-        Self(Arc::new(Inner { cluster_id, node_id, views, witness }))
+        Self(Arc::new(Inner { cluster_id, node_id, views, marks }))
     }
 
     #[must_use]
-    pub fn witness(&self) -> &Witness {
-        &self.0.witness
+    pub fn marks(&self) -> &MarkKeeper {
+        &self.0.marks
     }
 
     /// A channel for calls to the member with this id, or to any member.
@@ -79,7 +79,7 @@ impl MemberCalls {
             lineage: facts.map_or(0, |facts| facts.lineage),
             from: self.0.node_id,
             to,
-            known: to.and_then(|to| self.witness().known(to)),
+            known: to.and_then(|to| self.marks().known(to)),
             own: None,
         }
     }
@@ -87,11 +87,11 @@ impl MemberCalls {
     /// The header of the answer to `call`.
     fn answer(&self, call: &CallHeader) -> CallHeader {
         // Without a receiver, the call could not carry what its sender knows of this member.
-        let is_checked = call.to.is_some() && self.is_present(call) && !self.witness().has_gone_back();
-        CallHeader { own: is_checked.then(|| self.witness().own()), ..self.header(Some(call.from)) }
+        let is_checked = call.to.is_some() && self.is_present(call) && !self.marks().has_gone_back();
+        CallHeader { own: is_checked.then(|| self.marks().own()), ..self.header(Some(call.from)) }
     }
 
-    /// Whether the sender is a member, or has joined after the state here. A former member is no witness.
+    /// Whether the sender is a member, or has joined after the state here. The marks of a former member do not count.
     fn is_present(&self, header: &CallHeader) -> bool {
         let view = self.view();
         let generation = view.state.facts.as_ref().map(|facts| facts.generation);
@@ -101,14 +101,14 @@ impl MemberCalls {
     /// Compares the stores with the marks in a header.
     fn compare_marks(&self, header: &CallHeader) -> Result<(), Status> {
         if let Some(known) = header.known.filter(|_| self.is_present(header)) {
-            self.witness().compare(header.from, known);
+            self.marks().compare(header.from, known);
         }
         self.check_stores()
     }
 
     /// Fails once a store has gone back.
     fn check_stores(&self) -> Result<(), Status> {
-        match self.witness().has_gone_back() {
+        match self.marks().has_gone_back() {
             true => Err(Status::unavailable("the data of this member have gone back in time")),
             false => Ok(()),
         }
@@ -135,7 +135,7 @@ impl MemberCalls {
         debug_assert!(to.is_none_or(|to| to == answer.from), "no answer comes from another id");
         self.compare_marks(answer)?;
         if let Some(own) = answer.own {
-            self.witness().note(answer.from, own);
+            self.marks().note(answer.from, own);
         }
         Ok(())
     }

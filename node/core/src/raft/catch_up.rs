@@ -78,7 +78,7 @@ impl RaftHandle {
 
     /// Whether the state here is known to be old, and may have rights that were withdrawn. Another member accepts mail.
     pub(super) fn is_outdated(&self) -> bool {
-        self.calls().witness().has_gone_back() || self.catch_up().as_ref().is_some_and(|catch_up| catch_up.is_outdated)
+        self.calls().marks().has_gone_back() || self.catch_up().as_ref().is_some_and(|catch_up| catch_up.is_outdated)
     }
 
     /// The other members have answered while this member has no leader.

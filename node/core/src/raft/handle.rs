@@ -28,7 +28,7 @@ use super::storage::state_machine::StateMachine;
 use super::storage::store::{Owner, REMOVED, Store, StoreError};
 use super::types::{Fatal, Proposal, Raft, RaftNode};
 use super::{codec, elections, heartbeats, membership, metrics};
-use crate::member_calls::{MemberCalls, Witness};
+use crate::member_calls::{MarkKeeper, MemberCalls};
 use crate::raft_times::RaftTimes;
 
 /// Deadline of a replication message: a round trip, the transfer, and the syncs of a busy disk.
@@ -45,7 +45,7 @@ const LEADERSHIP_RECENT: Duration = Duration::from_secs(2);
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(5);
 /// How long the first leader of a new cluster may take to elect itself.
 const BOOTSTRAP_DEADLINE: Duration = Duration::from_secs(5);
-/// A member that restarts forgets at most so much of what it has witnessed.
+/// A member that restarts forgets at most so much of the marks of other members.
 const MARKS_INTERVAL: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(10);
 
@@ -321,16 +321,16 @@ impl RaftHandle {
     pub async fn open(options: RaftOptions, scope: &Scope) -> Result<Self, RaftError> {
         let config = Arc::new(config(&options)?);
         let opening = options.clone();
-        let (store, witness, machine, view, must_catch_up, is_removed) = run_blocking(move || {
+        let (store, marks, machine, view, must_catch_up, is_removed) = run_blocking(move || {
             let store = open_store(&opening)?;
-            let witness = Witness::open(&opening.data_dir, store.begin_run()?);
+            let marks = MarkKeeper::open(&opening.data_dir, store.begin_run()?);
             let must_catch_up = repair_gap(&store)?;
             let is_removed = store.has_flag(REMOVED)?;
             let (machine, view) = StateMachine::open(Arc::clone(&store), &opening.data_dir.join("snapshots"))?;
-            Ok::<_, StoreError>((store, witness, machine, view, must_catch_up, is_removed))
+            Ok::<_, StoreError>((store, marks, machine, view, must_catch_up, is_removed))
         })
         .await?;
-        let calls = MemberCalls::new(options.cluster_id.clone(), options.node_id, view.clone(), witness);
+        let calls = MemberCalls::new(options.cluster_id.clone(), options.node_id, view.clone(), marks);
         let peers = Peers::new(&options, calls, view.clone());
         let weak = Arc::downgrade(&store);
         let stopped = |error: &dyn std::fmt::Display| RaftError::Stopped(error.to_string());
@@ -388,7 +388,7 @@ impl RaftHandle {
     }
 
     async fn save_marks(&self) {
-        self.calls().witness().save(&self.current_view().state).await;
+        self.calls().marks().save(&self.current_view().state).await;
     }
 
     /// Lets this member look for a leader, and call elections if it finds none. Call it once other members can reach
@@ -575,7 +575,7 @@ impl RaftHandle {
             last_log_id: self.last_log().as_ref().map(codec::log_ident),
             voters: status.voters,
             must_catch_up: self.must_catch_up(),
-            gone_back_ms: self.calls().witness().gone_back_ms(),
+            gone_back_ms: self.calls().marks().gone_back_ms(),
         }
     }
 
@@ -764,7 +764,7 @@ impl RaftHandle {
     /// Leaves the group and returns when the database is closed, or after five seconds. A leader first lets another
     /// member lead.
     pub async fn shutdown(&self) {
-        if !self.calls().witness().has_gone_back() {
+        if !self.calls().marks().has_gone_back() {
             self.hand_over().await;
         }
         self.inner.scope.end();

@@ -66,7 +66,7 @@ impl Shadows {
         if shared.is_confirmed() {
             return Err(TakeError::HasQuorum);
         }
-        if !shared.may_take_over(state, epoch) || shared.deps.raft.calls().witness().has_gone_back() {
+        if !shared.may_take_over(state, epoch) || shared.deps.raft.calls().marks().has_gone_back() {
             return Err(TakeError::IsOutdated);
         }
 

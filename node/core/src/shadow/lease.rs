@@ -110,7 +110,7 @@ impl Shared {
         let may_others_have_copies = spool.copies().had_copies()
             || view.state.shadow_assignment(id).is_some()
             || view.state.takeovers().any(|(_, takeover)| takeover.successor == id);
-        let is_outdated = epoch > view.state.epoch_of(id) || self.deps.raft.calls().witness().has_gone_back();
+        let is_outdated = epoch > view.state.epoch_of(id) || self.deps.raft.calls().marks().has_gone_back();
         if self.is_resigned(&view.state) || !self.has_given_up(epoch) || is_outdated {
             lease.set(0);
             return Renewal::Done;

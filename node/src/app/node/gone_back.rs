@@ -20,11 +20,11 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 impl Node {
     /// Waits until another member has shown that a store has gone back, and returns that member's marks.
     pub(super) async fn until_gone_back(&self) -> Marks {
-        self.until_member().await.raft.calls().witness().until_gone_back().await
+        self.until_member().await.raft.calls().marks().until_gone_back().await
     }
 }
 
-/// Marks the closed stores. Both count as gone back, because a witness may know only one of them well enough.
+/// Marks the closed stores. Both count as gone back, because the other member may know only one of them well enough.
 pub(super) async fn mark_stores(data_dir: &Path, known: Marks) {
     let dir = data_dir.to_owned();
     let marked = run_blocking(move || {

@@ -199,7 +199,7 @@ impl Node {
             }
             opened => opened?,
         };
-        raft.calls().witness().add_spool(spool.runs());
+        raft.calls().marks().add_spool(spool.runs());
         scope.spawn_until_ended(spool_repair::watch_kept(dir.join("spool"), facts.damaged_spool.clone()));
         Ok(Storage { raft, spool })
     }

@@ -255,7 +255,7 @@ impl Node {
 
 /// Has the records searched for the messages that this node's spool has lost. Waits for a quorum.
 async fn report_lost_data(context: &Context) {
-    let has_gone_back = context.raft.calls().witness().follows_return();
+    let has_gone_back = context.raft.calls().marks().follows_return();
     loop {
         // The state here may be older than the feature level.
         if context.raft.state_age().confirmed_ago <= STATE_FRESH {

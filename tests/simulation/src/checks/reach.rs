@@ -36,7 +36,7 @@ pub(crate) enum Effect {
     Forgets,
     /// An administrator lets a node deliver without the lease.
     Unfences,
-    /// Older data come back on a machine, and no witness has told it in time.
+    /// Older data come back on a machine, and no other member has told it in time.
     TurnsBack,
     /// One machine goes on without the others, which join it later.
     BeginsAgain,

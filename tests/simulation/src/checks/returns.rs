@@ -1,5 +1,5 @@
 //! Older data that come back on a machine: the checks *noticed* and *unmoved*. Such data excuse something only if no
-//! witness has told the node in time, or the data of another machine have gone back too.
+//! other member has told the node in time, or the data of another machine have gone back too.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -13,10 +13,10 @@ use crate::host::Host;
 use crate::journal::{self, fail};
 use crate::world::{World, sleep};
 
-/// A node that reaches a witness has marked its stores this long after its start.
+/// A node that reaches another member has marked its stores this long after its start.
 const NOTICED_MS: u64 = 3_000;
 /// All members know of a write after this time.
-pub(crate) const WITNESSED_MS: u64 = 2_000;
+pub(crate) const MARKED_MS: u64 = 2_000;
 const POLL_MS: u64 = 250;
 const WATCH_MS: u64 = 2_000;
 
@@ -80,14 +80,18 @@ pub(crate) fn on_return(world: &'static World, host: &'static Host, own: usize, 
 fn check_noticed(world: &World, host: &Host, own: usize, lost_since_ms: Option<u64>) {
     let is_calm = |since_ms: u64| !reach::is_disturbed_since(since_ms.saturating_sub(SETTLED_MS), &[own]);
     if world.plan.nodes > 1 && lost_since_ms.is_some_and(is_calm) {
-        fail("noticed", None, &format!("{} has older data and reaches a witness, and goes on with them", host.name));
+        fail(
+            "noticed",
+            None,
+            &format!("{} has older data and reaches another member, and goes on with them", host.name),
+        );
     }
     journal::count("older data that were not noticed at once", 1);
 }
 
-/// Whether older data have come back on this machine since then, and another fault may have kept its witnesses from
+/// Whether older data have come back on this machine since then, and another fault may have kept the other members from
 /// serving in its place.
-pub(super) fn is_without_witness(host: usize, since_ms: u64) -> bool {
+pub(super) fn may_be_unnoticed(host: usize, since_ms: u64) -> bool {
     let mut faults = reach::since(since_ms).into_iter().filter(|fault| fault.host == host);
     faults.any(|fault| {
         let is_return = RETURNS.with_borrow(|returns| returns.contains(&fault.number));

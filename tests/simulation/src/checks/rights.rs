@@ -29,7 +29,7 @@ pub(crate) fn on_reply(host: usize, device: IpAddr, began_ms: u64, reply: &str) 
     }
     let refused_ms = REFUSED_MS.with_borrow(|refused| refused.get(&(host, device)).copied());
     if let Some(refused_ms) = refused_ms.filter(|at_ms| reply.starts_with("250") && *at_ms < began_ms) {
-        if !reach::any_since(refused_ms, &[Effect::BeginsAgain]) && !returns::is_without_witness(host, refused_ms) {
+        if !reach::any_since(refused_ms, &[Effect::BeginsAgain]) && !returns::may_be_unnoticed(host, refused_ms) {
             fail("rights", None, &format!("{} relays again for a range that it had refused", host::name(host)));
         }
         excuse("old data bring a right back");

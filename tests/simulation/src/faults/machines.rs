@@ -306,9 +306,9 @@ impl Strike {
         let (copied_ms, copied_writes) = (true_ms(), synced_writes(host));
         host.copy(part, &copy);
         reach::change(noted, Effect::Nothing);
-        sleep(lasts_ms.saturating_sub(returns::WITNESSED_MS)).await;
+        sleep(lasts_ms.saturating_sub(returns::MARKED_MS)).await;
         let has_written = synced_writes(host) > copied_writes;
-        sleep(lasts_ms.min(returns::WITNESSED_MS)).await;
+        sleep(lasts_ms.min(returns::MARKED_MS)).await;
         if !host.is_given_up.get() {
             reach::begins_now(noted, Effect::TurnsBack);
             host.replace(part, Some(&copy));

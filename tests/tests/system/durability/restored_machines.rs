@@ -16,7 +16,7 @@ use super::shadow::{QUIET, cluster, load, until_copied, until_queues_are_empty};
 /// Its range is withdrawn after the snapshots.
 const OLD_DEVICE: &str = "127.0.42.7";
 /// All members know of a write, and have saved that.
-const WITNESSED: Duration = Duration::from_secs(5);
+const MARKED: Duration = Duration::from_secs(5);
 
 /// Copies the data directories at one instant, while their nodes run.
 fn take_snapshots(cluster: &TestCluster, indexes: &[usize]) {
@@ -60,7 +60,7 @@ fn go_on(cluster: &TestCluster, hop: &NextHop, before: &Book, after: &Book, coun
     until_queues_are_empty(cluster);
     hop.greets(false);
     load(cluster, 0, after, "after").burst(1, count);
-    std::thread::sleep(WITNESSED);
+    std::thread::sleep(MARKED);
 }
 
 fn relays_for_old_device(cluster: &TestCluster, index: usize) -> bool {
@@ -99,7 +99,7 @@ fn print_ledger(what: &str, cluster: &TestCluster, hop: &NextHop, after: &Book, 
 }
 
 #[test]
-#[ignore = "extended: the simulation has it, and waits for witnesses take seconds"]
+#[ignore = "extended: the simulation has it, and waits for marks take seconds"]
 fn one_restored_machine_catches_up_by_itself() {
     let (before, after, deleted) = (Book::default(), Book::default(), Book::default());
     let (mut cluster, hop) = with_waiting(&before, 10);
@@ -125,7 +125,7 @@ fn one_restored_machine_catches_up_by_itself() {
 }
 
 #[test]
-#[ignore = "extended: the simulation has it, and waits for witnesses take seconds"]
+#[ignore = "extended: the simulation has it, and waits for marks take seconds"]
 fn the_third_machine_names_what_two_have_lost() {
     let (before, after) = (Book::default(), Book::default());
     let (mut cluster, hop) = with_waiting(&before, 10);
@@ -161,7 +161,7 @@ fn machines_from_snapshots_seconds_apart_take_mail() {
     for index in 0..3 {
         take_snapshots(&cluster, &[index]);
         cluster.ctl.says(&format!("domain add after-{index}.example"), 0, &[]);
-        std::thread::sleep(WITNESSED);
+        std::thread::sleep(MARKED);
     }
     go_on(&cluster, &hop, &before, &after, 10);
 

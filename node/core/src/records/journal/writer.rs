@@ -141,7 +141,7 @@ impl Writer {
             complete_to_ms: began_ms,
             previous: previous.as_ref().map(|head| (head.id, head.position)),
             // Only the first journal of such a process begins so.
-            has_gone_back: start == MemberStart::Replacing && deps.calls.witness().follows_return(),
+            has_gone_back: start == MemberStart::Replacing && deps.calls.marks().follows_return(),
             ..Head::default()
         };
         let all_from = |at_ms| Kind::all().map(|kind| (kind, at_ms)).collect();

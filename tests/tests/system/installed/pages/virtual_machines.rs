@@ -11,7 +11,7 @@ use super::{has, in_terminal};
 const PAGE: &str = "virtual-machines.md";
 const ALL: [&str; 3] = ["n1", "n2", "n3"];
 /// All members know of a write, and have saved that.
-const WITNESSED: Duration = Duration::from_secs(5);
+const MARKED: Duration = Duration::from_secs(5);
 
 fn back_up(site: &Site, name: &str) {
     site.machine(name).run(
@@ -46,7 +46,7 @@ fn send_waiting(site: &mut Site, prefix: &str) -> BTreeSet<String> {
 fn deliver(site: &mut Site, ids: &BTreeSet<String>) {
     site.start_mail_server();
     site.all_arrive(ids);
-    std::thread::sleep(WITNESSED);
+    std::thread::sleep(MARKED);
 }
 
 #[track_caller]
@@ -77,7 +77,7 @@ pub(super) fn one_and_two_machines_are_restored(site: &mut Site) {
         back_up(site, name);
     }
     let waiting = send_waiting(site, "after-two");
-    std::thread::sleep(WITNESSED);
+    std::thread::sleep(MARKED);
     restore(site, &["n1", "n2"]);
     site.start_mail_server();
     let n3 = site.machine("n3");

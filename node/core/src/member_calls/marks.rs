@@ -1,8 +1,8 @@
-//! Members are witnesses of each other's stores. Each answer tells how far the stores of its sender were synced, and each
+//! Members keep marks of each other's stores. Each answer tells how far the stores of its sender were synced, and each
 //! call and answer repeats what its sender has last been told by the receiver. So a member learns at its first contact
-//! with a witness that its disk has gone back in time, before it has voted or stored anything for that witness.
+//! with another member that its disk has gone back in time, before it has voted or stored anything for that member.
 //!
-//! A witness takes marks only from answers. The call has carried its earlier marks, so none is replaced unchecked.
+//! A member takes marks only from answers. The call has carried its earlier marks, so none is replaced unchecked.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ pub struct Marks {
 
 /// The marks of this member's stores, and the marks that it keeps for the other members.
 #[derive(Debug)]
-pub struct Witness {
+pub struct MarkKeeper {
     raft: Runs,
     spool: OnceLock<Arc<Runs>>,
     path: PathBuf,
@@ -44,8 +44,8 @@ struct Known {
     is_unsaved: bool,
 }
 
-impl Witness {
-    /// Reads the marks of the other members in `raft_dir`. Without the file this member is no witness yet. Blocking.
+impl MarkKeeper {
+    /// Reads the marks of the other members in `raft_dir`. Without the file this member has none yet. Blocking.
     pub(crate) fn open(raft_dir: &Path, raft: Runs) -> Self {
         let path = raft_dir.join(FILE);
         let marks = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -68,7 +68,7 @@ impl Witness {
     pub async fn until_gone_back(&self) -> Marks {
         let mut lacked = self.lacked.subscribe();
         let found = lacked.wait_for(Option::is_some).await.ok().and_then(|found| *found);
-        found.expect("the sender lives as long as this witness")
+        found.expect("the sender lives as long as this keeper")
     }
 
     /// When it was last noticed that the stores had gone back, in Unix milliseconds.
@@ -91,14 +91,14 @@ impl Witness {
         self.lock().marks.get(&member).map(|marks| (*marks).into())
     }
 
-    /// Compares the stores with what the member `witness` has of them.
-    pub(super) fn compare(&self, witness: u64, known: StoreMarks) {
+    /// Compares the stores with what `member` has of them.
+    pub(super) fn compare(&self, member: u64, known: StoreMarks) {
         let known = Marks::from(known);
         let raft_lacks = known.raft.is_some_and(|mark| self.raft.lacks(&mark));
         let spool_lacks = known.spool.zip(self.spool.get()).is_some_and(|(mark, runs)| runs.lacks(&mark));
         if (raft_lacks || spool_lacks) && !self.has_gone_back() {
             tracing::error!(
-                witness.id = witness,
+                member.id = member,
                 raft_lacks,
                 spool_lacks,
                 "the data of this node have gone back in time, as after a snapshot or backup was restored: it catches up"
