@@ -68,13 +68,17 @@ fn join(mut parts: Vec<TracedMessage>) -> Option<TracedMessage> {
     for part in parts {
         // The first part tells when and where it was accepted, the last one what became of it.
         let has_begin = whole.events.iter().any(|event| event.event() == MessageEvent::Accepted);
+        let part_is_waiting = part.status().is_waiting();
         for event in part.events {
             if !(has_begin && event.event() == MessageEvent::Accepted || whole.events.contains(&event)) {
                 whole.events.push(event);
             }
         }
         whole.events.sort_by(|a, b| a.time.cmp(&b.time));
-        (whole.status, whole.held_by) = (part.status, part.held_by);
+        // An end stands, also beside a spool that has gone back to a time before it.
+        if whole.status().is_waiting() || !part_is_waiting {
+            (whole.status, whole.held_by) = (part.status, part.held_by);
+        }
         whole.kept |= part.kept;
     }
     // Here, because nodes before 0.4.0 send only the number.
@@ -118,6 +122,15 @@ mod tests {
             reply.cut(limit, &["n1".to_owned(), "n2".to_owned()]);
             assert_eq!(reply.messages.iter().map(|message| message.id.as_str()).collect::<String>(), kept);
             assert_eq!(reply.more.get("n2").map(String::as_str), next);
+        }
+    }
+
+    #[test]
+    fn an_end_stands_beside_an_older_record() {
+        let restored = part("A", "n1", "queued", &[("01", "n1", "accepted")]);
+        let recorded = part("A", "n1", "delivered", &[("01", "n1", "accepted"), ("02", "n1", "delivered")]);
+        for parts in [[&restored, &recorded], [&recorded, &restored]] {
+            assert_eq!(merge(parts.into_iter().cloned().collect()), std::slice::from_ref(&recorded));
         }
     }
 
