@@ -78,10 +78,11 @@ impl Tracking<'_> {
 /// # Errors
 /// When the disk fails.
 pub fn open_messages(store: &JournalStore, period: RangeInclusive<i64>) -> Result<OpenPage, JournalError> {
-    // Of the second in which the deletion has stopped, a head may be left without its end.
+    // Of a second in which a deletion has stopped, a head may be left without its end.
     let replicas = store.replicas();
     let deleted = replicas.values().filter_map(|replica| replica.deleted.get(&Kind::TRACKING));
-    let deleted_ms = deleted.map(|deleted| deleted.before_ms).max().unwrap_or(i64::MIN);
+    let last_deleted = deleted.map(|deleted| MessageId::first_at(deleted.before_ms.saturating_sub(1)));
+    let cut_seconds: BTreeSet<i64> = last_deleted.map(second_of).collect();
     let [first, last] = [period.start(), period.end()].map(|at_ms| time_key(second_of(MessageId::first_at(*at_ms))));
 
     let mut page = OpenPage::default();
@@ -97,7 +98,7 @@ pub fn open_messages(store: &JournalStore, period: RangeInclusive<i64>) -> Resul
             }
         }
         bytes += row.value().len();
-        if row.at_ms > deleted_ms {
+        if !cut_seconds.contains(&row.at_ms) {
             blocks.push(row);
         }
     }
@@ -172,4 +173,39 @@ fn find_ends(
         }
     }
     Ok(ends)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::super::blocks::TrackingBlocks;
+    use super::*;
+    use crate::journal::GapCause;
+    use crate::journal::tests::{head, open};
+
+    const HEAD: &[u8] = br#"{"message_id":"","client_ip":"10.0.0.1","connector":"c","sender":"a@x.example",
+        "recipients":["b@x.example"],"node":"n1","session_id":"s","size":1,"received_at_ms":1}"#;
+
+    fn append(store: &JournalStore, journal: u64, items: &[(MessageId, u64, &[u8])]) {
+        let mut blocks = TrackingBlocks::default();
+        items.iter().for_each(|&(id, step, json)| blocks.add(TrackingItem { id, step, json }));
+        store.append(&mut head(journal, "n1"), &blocks.into_entries().collect::<Vec<_>>()).unwrap();
+    }
+
+    #[test]
+    fn a_deletion_in_one_journal_hides_no_loss_in_another() {
+        let (store, _dir) = open();
+        let [lost, delivered] = [1_800_000_010_000, 1_800_000_020_000].map(MessageId::first_at);
+        append(&store, 1, &[(lost, 0, HEAD), (delivered, 0, HEAD)]);
+        append(&store, 2, &[(delivered, 1, br#"{"status":"delivered","events":[]}"#)]);
+        let open_ids = || -> Vec<MessageId> {
+            open_messages(&store, 0..=i64::MAX).unwrap().messages.iter().map(|message| message.id).collect()
+        };
+        assert_eq!(open_ids(), [lost]);
+
+        let doomed = store.oldest(Kind::TRACKING, i64::MAX, u64::MAX, |row, _| row.journal == 1).unwrap();
+        store.delete(Kind::TRACKING, &doomed, Some(GapCause::DiskFull)).unwrap();
+        assert_eq!(open_ids(), [lost]);
+    }
 }
