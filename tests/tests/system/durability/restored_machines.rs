@@ -79,7 +79,15 @@ fn until_status_says(cluster: &TestCluster, part: &str) -> String {
 }
 
 fn until_all_is_well(cluster: &TestCluster) {
-    until(2 * START, "status --strict exits with 0", || (cluster.ctl.line("status --strict").0 == 0).then_some(()));
+    let mut last = String::new();
+    until(2 * START, "status --strict exits with 0", || {
+        let (code, text) = cluster.ctl.line("status --strict");
+        for warning in text.lines().filter(|line| line.starts_with('!') && !last.contains(line)) {
+            println!("{warning}");
+        }
+        last = text;
+        (code == 0).then_some(())
+    });
     until_queues_are_empty(cluster);
 }
 
@@ -103,6 +111,8 @@ fn print_ledger(what: &str, cluster: &TestCluster, hop: &NextHop, after: &Book, 
 fn one_restored_machine_catches_up_by_itself() {
     let (before, after, deleted) = (Book::default(), Book::default(), Book::default());
     let (mut cluster, hop) = with_waiting(&before, 10);
+    // Its attempt is under way when it is deleted.
+    hop.refuses_only("deleted", Some("451 4.3.0 later"));
     load(&cluster, 0, &deleted, "deleted").burst(1, 1);
     let waiting = cluster.ctl.json(&["message", "trace", "--limit", "1"]);
     let id = waiting["messages"][0]["id"].as_str().unwrap();
@@ -114,6 +124,7 @@ fn one_restored_machine_catches_up_by_itself() {
     go_on(&cluster, &hop, &before, &after, 10);
 
     put_back(&mut cluster, &[0]);
+    hop.refuses(None);
     hop.greets(true);
     until_status_says(&cluster, "the data of n1 have gone back in time");
     after.settle(&hop, QUIET).demand_whole();
@@ -131,6 +142,7 @@ fn the_third_machine_names_what_two_have_lost() {
     let (mut cluster, hop) = with_waiting(&before, 10);
     let (shadow, _) = shadow_and_third(&cluster);
     take_snapshots(&cluster, &[0, shadow]);
+    until(2 * START, "the copies are back after the pause", || (shadow_and_third(&cluster).0 == shadow).then_some(()));
     go_on(&cluster, &hop, &before, &after, 10);
 
     put_back(&mut cluster, &[0, shadow]);
@@ -144,6 +156,8 @@ fn the_third_machine_names_what_two_have_lost() {
     until_all_is_well(&cluster);
     print_ledger("two machines", &cluster, &hop, &after, status.matches("accept-loss").count());
     assert_eq!(before.account(&hop).most, 1);
+    let delivered = cluster.ctl.json(&["message", "trace", "--status", "delivered"]);
+    assert_eq!(delivered["messages"].as_array().unwrap().len(), 10, "the restored spools have them as queued");
 
     // The next search finds the same messages, and raises no loss for them.
     cluster.ctl.says("node remove n3 --move-queue --yes", 0, &[]);
