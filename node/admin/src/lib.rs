@@ -53,7 +53,7 @@ pub use status::copies::{CopyReport, watch_copies};
 pub use status::divergence::STATE_DIFFERS;
 pub use status::expiry::publish_certificate_expiry;
 pub use status::jobs::Jobs;
-pub use status::losses::watch_losses;
+pub use status::losses::{DISKS_FILE, watch_losses};
 pub use status::missing::watch_missing;
 pub use verdict::{watch_alerts, watch_warnings};
 

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use posthouse_core::member_calls::MemberChannel;
-use posthouse_policy::state::Member;
+use posthouse_policy::state::{Feature, Member};
 use posthouse_proto::v1;
 use posthouse_proto::v1::peer_client::PeerClient;
 use posthouse_runtime::clock::now_ms;
@@ -30,7 +30,10 @@ pub(crate) async fn call_member(context: &Context, member: &Member) -> Option<Re
         Ok(context.raft.member_status())
     } else {
         let mut client = peer_client(context, member);
-        let disk = Some(v1::SeenDisk {
+        // The counts of a restored spool must not replace the last counts of its later life. An older version has no marks.
+        let has_marks = context.view().state.has(Feature::Lineages);
+        let is_current = !has_marks || context.raft.calls().marks().are_confirmed_by(member.id);
+        let disk = is_current.then(|| v1::SeenDisk {
             has_stopped_whole: context.has_stopped_whole.load(Ordering::Relaxed),
             ..seen_disks::told(context.node_id, &context.node_name, &context.shadows.evidence(), now_ms())
         });

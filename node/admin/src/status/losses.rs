@@ -26,7 +26,7 @@ use crate::write::write;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// In the data directory.
-const FILE: &str = "disks.json";
+pub const DISKS_FILE: &str = "disks.json";
 
 /// The disk of a primary whose messages may be lost.
 struct Lost {
@@ -39,7 +39,7 @@ struct Lost {
 /// Saves what the members have answered, and ends the losses for which this node's disk is back. Runs until the scope
 /// ends.
 pub async fn watch_losses(context: Arc<Context>, cluster_id: String) {
-    let path = context.data_dir.join(FILE);
+    let path = context.data_dir.join(DISKS_FILE);
     context.seen_disks.load(path.clone(), &cluster_id).await;
     let spool_id = context.shadows.evidence().spool_id;
     loop {

@@ -4,7 +4,7 @@
 //!
 //! A member takes marks only from answers. The call has carried its earlier marks, so none is replaced unchecked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -42,6 +42,8 @@ struct Known {
     /// By node id.
     marks: BTreeMap<u64, Marks>,
     is_unsaved: bool,
+    /// The members whose marks of this member have been compared since its start.
+    compared: BTreeSet<u64>,
 }
 
 impl MarkKeeper {
@@ -49,7 +51,8 @@ impl MarkKeeper {
     pub(crate) fn open(raft_dir: &Path, raft: Runs) -> Self {
         let path = raft_dir.join(FILE);
         let marks = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let known = Mutex::new(Known { marks: marks.unwrap_or_default(), is_unsaved: false });
+        let known =
+            Mutex::new(Known { marks: marks.unwrap_or_default(), is_unsaved: false, compared: BTreeSet::new() });
         Self { raft, spool: OnceLock::new(), path, known, lacked: watch::Sender::new(None) }
     }
 
@@ -62,6 +65,13 @@ impl MarkKeeper {
     #[must_use]
     pub fn has_gone_back(&self) -> bool {
         self.lacked.borrow().is_some()
+    }
+
+    /// Whether `member` has been in contact since the start, and knows nothing that the stores lack.
+    #[must_use]
+    pub fn are_confirmed_by(&self, member: u64) -> bool {
+        let is_compared = self.lock().compared.contains(&member);
+        is_compared && !self.has_gone_back()
     }
 
     /// Waits until a store has gone back. Returns the marks that have shown it.
@@ -105,6 +115,7 @@ impl MarkKeeper {
             );
             self.lacked.send_replace(Some(known));
         }
+        self.lock().compared.insert(member);
     }
 
     /// Keeps the marks in an answer of `member`.
@@ -125,6 +136,7 @@ impl MarkKeeper {
         let bytes = {
             let mut known = self.lock();
             known.marks.retain(|id, _| state.members.contains_key(id));
+            known.compared.retain(|id| !state.was_removed(*id));
             if !std::mem::take(&mut known.is_unsaved) {
                 return;
             }

@@ -100,8 +100,8 @@ impl MemberCalls {
 
     /// Compares the stores with the marks in a header.
     fn compare_marks(&self, header: &CallHeader) -> Result<(), Status> {
-        if let Some(known) = header.known.filter(|_| self.is_present(header)) {
-            self.marks().compare(header.from, known);
+        if header.to.is_some() && self.is_present(header) {
+            self.marks().compare(header.from, header.known.unwrap_or_default());
         }
         self.check_stores()
     }

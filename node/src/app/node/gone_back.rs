@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use posthouse_admin::DISKS_FILE;
 use posthouse_core::member_calls::Marks;
 use posthouse_core::raft::database_dir;
 use posthouse_runtime::clock::now_ms;
@@ -29,6 +30,8 @@ pub(super) async fn mark_stores(data_dir: &Path, known: Marks) {
     let dir = data_dir.to_owned();
     let marked = run_blocking(move || {
         restoring::mark(&dir, "");
+        // It has counts of the restored spool, which would pass for the newest. The other members have the true counts.
+        let _ = std::fs::remove_file(dir.join(DISKS_FILE));
         let now_ms = now_ms();
         RunsFile::note_gone_back(&dir.join("spool"), known.spool, now_ms)?;
         RunsFile::note_gone_back(&database_dir(&dir.join("raft")), known.raft, now_ms)
