@@ -216,13 +216,11 @@ impl Strike {
         administrator::leave(world, host).await?;
         restore(host);
         sleep(self.lasts_ms).await;
-        let state = local!(world, other, local_status, v1::LocalStatusRequest {})?.state;
-        if state == "removed" && world.plan.is_story_alone {
-            journal::fail(
-                "single",
-                None,
-                &format!("{} counts as removed by another restore of its backup", other.name),
-            );
+        if world.plan.is_story_alone {
+            let status = admin!(world, other, ClusterStatus, v1::ClusterStatusRequest::default())?;
+            if status.members.iter().all(|member| member.other_cluster_id.is_empty()) {
+                journal::fail("single", None, &format!("{} does not name the other restore of its backup", other.name));
+            }
         }
 
         signals::on_rebuild(&[other]);

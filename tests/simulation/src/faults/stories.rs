@@ -612,6 +612,7 @@ pub(crate) const STORIES: &[Story] = &[
             (8, Label, Hero, 0),
             (9, Withdraw, Hero, 40),
             (12, Crash, First, 20),
+            (12, Crash, Last, 9),
         ],
         ..ANY
     },
