@@ -95,7 +95,7 @@ async fn decide(args: DecideArgs, console: &Console, verb: &str) -> Result<Exit,
     }
     let named = args.id.iter().map(|id| canonical(id));
     let missing: Vec<String> = named.filter(|id| !ids.contains(&id.as_str())).collect();
-    // Each message is on one node only, so if all were found, no other node matters.
+    // If all were found, no other node matters.
     if missing.is_empty() {
         return Ok(Exit::Done);
     }

@@ -1,16 +1,16 @@
 //! Lists, releases and deletes quarantined messages on all nodes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
-use posthouse_storage::spool::QuarantinedMessage;
+use posthouse_storage::spool::{MessageId, QuarantinedMessage};
 use tonic::Status;
 
 use crate::context::Context;
 use crate::input::ids;
-use crate::peers::ask_some;
+use crate::peers::{Wanted, ask_some, others};
 use crate::problem::{internal, reject};
 use crate::rights::Actor;
 
@@ -72,12 +72,43 @@ pub(crate) async fn decide(
         let mut said = options;
         said.reason = format!("{} {}", actor.who, said.reason).trim().to_owned();
         let asked = v1::QuarantineRequest { this_node_only: true, options: Some(said), ..request };
-        let (came, unreachable, errors) = ask_some(context, &|_| true, rpc::QueueQuarantine, &asked).await;
-        reply.messages.extend(came.into_iter().flat_map(|other| other.messages));
-        (reply.unreachable, reply.errors) = (unreachable, errors);
+        match goes_on {
+            Some(true) => release_in_turn(context, &wanted, asked, &mut reply).await,
+            _ => add_answers(context, &|_| true, &asked, &mut reply).await,
+        }
     }
     reply.messages.sort_by(|a, b| a.id.cmp(&b.id));
     Ok(reply)
+}
+
+/// Two restored machines may both have a message. Only the first node releases it; the other record goes on a receipt.
+async fn release_in_turn(
+    context: &Context,
+    wanted: &[MessageId],
+    mut asked: v1::QuarantineRequest,
+    reply: &mut v1::QuarantineReply,
+) {
+    asked.ids = wanted.iter().map(MessageId::to_string).collect();
+    for member in others(context) {
+        let released: HashSet<&String> = reply.messages.iter().map(|message| &message.id).collect();
+        asked.ids.retain(|id| !released.contains(id));
+        if asked.ids.is_empty() {
+            return;
+        }
+        add_answers(context, &|name| name == member.name, &asked, reply).await;
+    }
+}
+
+async fn add_answers(
+    context: &Context,
+    nodes: Wanted<'_>,
+    asked: &v1::QuarantineRequest,
+    reply: &mut v1::QuarantineReply,
+) {
+    let (came, unreachable, errors) = ask_some(context, nodes, rpc::QueueQuarantine, asked).await;
+    reply.messages.extend(came.into_iter().flat_map(|other| other.messages));
+    reply.unreachable.extend(unreachable);
+    reply.errors.extend(errors);
 }
 
 fn message_out(node: &str, message: QuarantinedMessage) -> v1::QuarantinedMessage {

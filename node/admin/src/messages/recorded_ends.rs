@@ -13,7 +13,7 @@ use crate::records::reading::Reading;
 
 /// The pause between two looks doubles from the first value to the second: records may still be on their way.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(600);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Messages that are looked up at once.
 const PAGE_ENTRIES: usize = 1_000;
 

@@ -195,7 +195,15 @@ fn machines_from_snapshots_seconds_apart_take_mail() {
         Some(cluster.ctl.line("status").1).filter(|text| !text.contains("has not ended"))
     });
     println!("{status}");
+    let quarantine = cluster.ctl.says("queue quarantine list -o name", 0, &[]);
+    let ids: Vec<&str> = quarantine.lines().collect();
+    assert_eq!(ids.len(), 20, "both older machines have each old message");
+    cluster.ctl.says(&format!("queue quarantine release {}", ids.join(" ")), 0, &["10 messages back"]);
+    until(START, "the other entries have ended", || {
+        cluster.ctl.json(&["queue", "quarantine", "list"])["messages"].as_array().unwrap().is_empty().then_some(())
+    });
     until_queues_are_empty(&cluster);
+    assert_eq!(before.account(&hop).most, 2);
     let commands = status.matches("accept-loss").count() + status.matches("quarantine list").count();
     print_ledger("three machines, seconds apart", &cluster, &hop, &after, commands);
 }
