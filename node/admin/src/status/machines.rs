@@ -83,10 +83,13 @@ pub(crate) fn gone_back(answers: &[Option<v1::MemberStatusReply>], voters: &[u64
     let cause = format!("a snapshot or backup was restored, as noticed at {noticed}");
     let gone_voters = found.iter().filter(|answer| voters.contains(&answer.id)).count();
     if gone_voters * 2 <= voters.len() {
-        return Some(warning.because(format!("{cause}; the other nodes have all changes")));
+        // A silent node may have gone back too.
+        let have_all_answered = answers.iter().all(Option::is_some);
+        let others = if have_all_answered { "; the other nodes have all changes" } else { "" };
+        return Some(warning.because(format!("{cause}{others}")));
     }
     let cause =
-        format!("{cause}. These are most voters, so changes that only they had are undone, also withdrawn rights");
+        format!("{cause}. These are most voters: a change that no other node had is undone, also a withdrawn right");
     Some(warning.because(cause).remedy("compare, and repeat what is missing", command!("posthousectl history list")))
 }
 
