@@ -327,7 +327,7 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
         let has_place = |message: &Message, to: &str| message.records.values().any(|one| one.is_place_for(to));
         let lost = before.owed().into_iter().find(|to| has_place(&before, to) && !has_place(&after, to));
         let is_halved = before.holders().len() >= 2 && after.holders().len() == 1 && after.wants_copy;
-        let expired = of_expired_report(&before, &after, host);
+        let expired = of_expired_report(&before, &after);
         // An end counts at once, also if other machines still have places: they follow its tombstone.
         match lost {
             _ if !expired.is_empty() => {
@@ -386,12 +386,16 @@ fn is_replaced_by_report(before: &Message, after: &Message) -> bool {
 }
 
 /// A report that cannot be delivered ends there. Returns the recipients that it was about.
-fn of_expired_report<'a>(before: &'a Message, after: &Message, host: usize) -> Vec<&'a str> {
+fn of_expired_report<'a>(before: &'a Message, after: &Message) -> Vec<&'a str> {
     // An older copy on the same machine stays, without the content.
     let is_gone =
         |key| after.records.get(key).is_none_or(|now: &Record| !now.is_queued && !now.is_quarantined && now.is_damaged);
-    let ended = before.records.iter().filter(|(key, record)| record.is_report && record.is_queued && is_gone(key));
-    let ids: Vec<&str> = ended.filter(|_| was_ahead_by(host, 5)).map(|(_, record)| &*record.id).collect();
+    // The shadow may delete its copy before the owner has written the end.
+    let has_lost_record = |id: u64| before.records.keys().any(|key| key.1 == id && is_gone(key));
+    let ended = before.records.iter().filter(|((owner, id), record)| {
+        record.is_report && record.is_queued && was_ahead_by(*owner, 5) && has_lost_record(*id)
+    });
+    let ids: Vec<&str> = ended.map(|(_, record)| &*record.id).collect();
     let is_named =
         |to: &&str| before.records.values().any(|record| ids.contains(&&*record.id) && record.is_place_for(to));
     before.owed().into_iter().filter(is_named).collect()
