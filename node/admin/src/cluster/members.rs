@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use posthouse_policy::advice::command;
+use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::shadow::Obstacle;
-use posthouse_policy::state::{Change, MachineKind, Member, MemberRole, MemberState};
+use posthouse_policy::state::{Change, ClusterState, MachineKind, Member, MemberRole, MemberState};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
 use tokio::time::Instant;
@@ -241,8 +241,24 @@ pub(crate) async fn set(
         let cause = format!("it does not answer at {}, and as a voter it could cost the quorum", member.rpc_address);
         return Err(reject("PH-NODE-021", format!("{node} cannot become a voter now"), cause));
     }
+    let slips =
+        labels.iter().filter_map(|one| label_slip(&context.view().state, &node, &one.key, one.value.as_deref()?));
+    let warnings = slips.map(Warning::remark).collect();
     let labels = labels.into_iter().map(|one| (one.key, one.value)).collect();
-    write(context, actor, options, Change::SetMember { name: node, role, labels }, vec![]).await
+    write(context, actor, options, Change::SetMember { name: node, role, labels }, warnings).await
+}
+
+/// Why a label of the node `name` will not have the effect that was probably meant.
+fn label_slip(state: &ClusterState, name: &str, key: &str, value: &str) -> Option<String> {
+    match key {
+        Member::WITNESS if !["yes", "no"].contains(&value) => Some(format!("only witness=yes makes {name} a witness")),
+        Member::SITE => {
+            let mut others = state.members.values().map(|found| &found.value).filter(|other| other.name != name);
+            let other = others.find(|other| other.site() != value && other.site().eq_ignore_ascii_case(value))?;
+            Some(format!("{value} is another site than {}, where {} is", other.site(), other.name))
+        }
+        _ => None,
+    }
 }
 
 /// Refuses to replace a node that answers: its messages and its vote would be lost without need.

@@ -47,6 +47,8 @@ fn two_nodes_and_one_survive_each_outage() {
 fn two_nodes_and_a_witness_survive_each_outage() {
     needs!(Ability::Networks);
     let mut sites = Sites::start(["north", "south", "office"]);
+    let slips = ["only witness=yes makes n3 a witness", "North is another site than north"];
+    sites.ctl(0).says("node set n3 --label witness=true --label site=North --dry-run", 0, &slips);
     sites.ctl(0).says("node set n3 --label witness=yes", 0, &[]);
     sites.ctl(0).follow(&sites.ctl(0).status(), "node drain");
     sites.serving = vec![0, 1];
