@@ -148,14 +148,17 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     }
     if console.out.format != Format::Json {
         if messages.status == LOST && !found.messages.is_empty() {
-            output::note("no node has these messages; each may have been delivered in a gap of the records");
+            output::note(
+                "no node has these messages, and their end is unknown; each may have been delivered in a gap of the records",
+            );
         }
         note_gaps(&found.gaps);
     }
     note_arriving(&found.arriving);
     let shown = found.messages.len();
     if shown >= args.limit.min(ROWS_MAX) as usize {
-        output::note(&format!("the newest {shown} shown; for more, use --limit N or message export"));
+        let export = if messages.status == LOST { "" } else { " or message export" };
+        output::note(&format!("the newest {shown} shown; for more, use --limit N{export}"));
     }
     // One node has the message. Another one has a part of its story only after a takeover.
     if is_named && shown >= messages.id.split(',').count() {
