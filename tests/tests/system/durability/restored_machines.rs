@@ -20,6 +20,7 @@ const MARKED: Duration = Duration::from_secs(5);
 
 /// Copies the data directories at one instant, while their nodes run.
 fn take_snapshots(cluster: &TestCluster, indexes: &[usize]) {
+    let (shadow, third) = shadow_and_third(cluster);
     let processes = || indexes.iter().map(|index| cluster.procs[*index].as_ref().unwrap());
     processes().for_each(|process| stop(process.pid()));
     for dir in indexes.iter().map(|index| &cluster.nodes[*index].dir) {
@@ -29,6 +30,12 @@ fn take_snapshots(cluster: &TestCluster, indexes: &[usize]) {
     }
     processes().for_each(|process| process.signal(Signal::CONT));
     cluster.wait_healthy();
+    // A shadow that has paused twice would get its copies back only after ten minutes.
+    if shadow_and_third(cluster).0 != shadow {
+        cluster.ctl.says(&format!("node drain n{}", third + 1), 0, &[]);
+        until(START, "the copies are back after the pause", || (shadow_and_third(cluster).0 == shadow).then_some(()));
+        cluster.ctl.says(&format!("node resume n{}", third + 1), 0, &[]);
+    }
     (0..3).for_each(|index| until_copied(cluster, index));
 }
 
@@ -142,7 +149,6 @@ fn the_third_machine_names_what_two_have_lost() {
     let (mut cluster, hop) = with_waiting(&before, 10);
     let (shadow, _) = shadow_and_third(&cluster);
     take_snapshots(&cluster, &[0, shadow]);
-    until(2 * START, "the copies are back after the pause", || (shadow_and_third(&cluster).0 == shadow).then_some(()));
     go_on(&cluster, &hop, &before, &after, 10);
 
     put_back(&mut cluster, &[0, shadow]);
@@ -172,6 +178,7 @@ fn the_third_machine_names_what_two_have_lost() {
 fn machines_from_snapshots_seconds_apart_take_mail() {
     let (before, after) = (Book::default(), Book::default());
     let (mut cluster, hop) = with_waiting(&before, 10);
+    until(2 * START, "n2 has the copies of n1", || (shadow_and_third(&cluster).0 == 1).then_some(()));
     for index in 0..3 {
         take_snapshots(&cluster, &[index]);
         cluster.ctl.says(&format!("domain add after-{index}.example"), 0, &[]);
@@ -195,16 +202,17 @@ fn machines_from_snapshots_seconds_apart_take_mail() {
         Some(cluster.ctl.line("status").1).filter(|text| !text.contains("has not ended"))
     });
     println!("{status}");
-    let quarantine = cluster.ctl.says("queue quarantine list -o name", 0, &[]);
+    let quarantine = until(START, "both older machines have each old message in quarantine", || {
+        Some(cluster.ctl.line("queue quarantine list -o name").1).filter(|ids| ids.lines().count() == 20)
+    });
     let ids: Vec<&str> = quarantine.lines().collect();
-    assert_eq!(ids.len(), 20, "both older machines have each old message");
     cluster.ctl.says(&format!("queue quarantine release {}", ids.join(" ")), 0, &["10 messages back"]);
     until(START, "the other entries have ended", || {
         cluster.ctl.json(&["queue", "quarantine", "list"])["messages"].as_array().unwrap().is_empty().then_some(())
     });
     until_queues_are_empty(&cluster);
     assert_eq!(before.account(&hop).most, 2);
-    let commands = status.matches("accept-loss").count() + status.matches("quarantine list").count();
+    let commands = status.matches("accept-loss").count() + 1;
     print_ledger("three machines, seconds apart", &cluster, &hop, &after, commands);
 }
 

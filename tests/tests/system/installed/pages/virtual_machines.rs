@@ -76,6 +76,8 @@ pub(super) fn one_and_two_machines_are_restored(site: &mut Site) {
     for name in ["n1", "n2"] {
         back_up(site, name);
     }
+    // The pauses may have moved the copies to n3 for a while.
+    site.machine("n3").until("posthousectl status | grep -E '^(n1 .* n2|n2 .* n1) '");
     let waiting = send_waiting(site, "after-two");
     std::thread::sleep(MARKED);
     restore(site, &["n1", "n2"]);
