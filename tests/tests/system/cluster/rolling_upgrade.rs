@@ -66,20 +66,28 @@ fn upgrade_from_0_4_0_fails_no_device() {
 #[test]
 #[ignore = "extended: needs an older release"]
 fn the_heartbeat_suits_members_with_short_times() {
+    const TIMES: &str = "# Raft times\n";
     // Longer than any wait of a member with the short times.
     const LONG: &str = "heartbeat = \"500ms\"\n";
     const OLD_EXAMPLE: &str =
         "heartbeat = \"50ms\"\nelection_timeout_min = \"100ms\"\nelection_timeout_max = \"150ms\"\n";
     let old = released_program("0.4.0");
     needs!(old);
-    let mut cluster = TestCluster::start_on(&Stage { cluster_lines: LONG, ..Stage::loopback() });
+    // Formed by 0.4.0, so that the feature level lets a member go back to that version.
+    let mut cluster = TestCluster::start_on(&Stage { program: Some(&old), cluster_lines: TIMES, ..Stage::loopback() });
     cluster.wait_healthy();
+    let files: Vec<PathBuf> = cluster.nodes.iter().map(|node| node.dir.join("node.toml")).collect();
+    let texts: Vec<String> = files.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
+    let set_times =
+        |index: usize, times: &str| std::fs::write(&files[index], texts[index].replace(TIMES, times)).unwrap();
+    for index in 0..3 {
+        set_times(index, LONG);
+        restart(&mut cluster, index, &binary("posthouse"));
+    }
     let index = (cluster.leader() + 1) % 3;
-    let file = cluster.nodes[index].dir.join("node.toml");
-    let text = std::fs::read_to_string(&file).unwrap();
 
     for (program, times) in [(old, ""), (binary("posthouse"), OLD_EXAMPLE)] {
-        std::fs::write(&file, text.replace(LONG, times)).unwrap();
+        set_times(index, times);
         restart(&mut cluster, index, &program);
         undisturbed(|| {
             let before = term(cluster.nodes[index].http);
@@ -94,7 +102,7 @@ fn the_heartbeat_suits_members_with_short_times() {
 
     cluster.ctl.until_it_says("status", &format!("the node file of n{} shortens the Raft times", index + 1));
     let mut check = std::process::Command::new(binary("posthouse"));
-    let checked = check.args(["check-config", "--config"]).arg(&file).output().unwrap();
+    let checked = check.args(["check-config", "--config"]).arg(&files[index]).output().unwrap();
     let warning = String::from_utf8_lossy(&checked.stderr);
     assert!(checked.status.success() && warning.contains("remove heartbeat"), "{warning}");
 }
