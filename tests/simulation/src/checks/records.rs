@@ -144,7 +144,6 @@ pub(crate) async fn after_calm(world: &'static World, status: &v1::ClusterStatus
             }
         }
         // Each node deletes by itself.
-        let is_deleted = |gap: &v1::RecordGap| matches!(gap.cause.as_str(), "expired" | "size_limit" | "disk_full");
         let has_deleted = answers.iter().any(|(_, gaps)| gaps.iter().flatten().any(is_deleted));
         let unlike = answers.windows(2).find(|two| two[0].0 != two[1].0 && !has_deleted);
         if let Some((answer, gaps)) = answers.first().filter(|_| answers.len() == members.len() && unlike.is_none()) {
@@ -152,7 +151,8 @@ pub(crate) async fn after_calm(world: &'static World, status: &v1::ClusterStatus
             count("records compared", answer.facts.len() as u64);
             let is_unknown = |number: &usize| answer.statuses.get(number).is_some_and(|status| status == "unknown");
             let counted = answer.counts.iter().filter(|(_, counts)| counts.0 > 0).map(|(number, _)| *number);
-            super::lost::after_calm(world, members[0], counted.filter(is_unknown)).await;
+            let searched = counted.filter(is_unknown).filter(|number| !is_partly_deleted(*number, &gaps[0]));
+            super::lost::after_calm(world, members[0], searched).await;
             return parts_add_up(world, &members, answer).await;
         }
         if true_ms() > deadline_ms {
@@ -215,6 +215,16 @@ async fn of_devices(world: &World, host: &Host, this_node_only: bool) -> Result<
 
 fn missing(answer: &Answer) -> Vec<Event> {
     EVENTS.with_borrow(|events| events.iter().filter(|event| !answer.facts.contains(&event.fact)).cloned().collect())
+}
+
+fn is_deleted(gap: &v1::RecordGap) -> bool {
+    matches!(gap.cause.as_str(), "expired" | "size_limit" | "disk_full")
+}
+
+/// Whether a deletion has reached the second of a message, and may have taken its end.
+fn is_partly_deleted(number: usize, gaps: &[v1::RecordGap]) -> bool {
+    let is_reached = |event: &Event| gaps.iter().any(|gap| is_deleted(gap) && gap.to >= rfc3339(event.clock_ms.0));
+    EVENTS.with_borrow(|events| events.iter().any(|event| event.fact == Fact::Tracked(number) && is_reached(event)))
 }
 
 /// The check *complete*.
