@@ -401,9 +401,12 @@ fn of_expired_report<'a>(before: &'a Message, after: &Message) -> Vec<&'a str> {
     before.owed().into_iter().filter(is_named).collect()
 }
 
-/// The sender was told to send it again, because the last whole record was on a machine that was no member then.
+/// The sender was told to send it again, because the last whole record was on a machine that was no member then. That
+/// machine may still have the report about a recipient that had failed before.
 fn was_returned_as_damaged(message: &Message, host: usize) -> bool {
-    message.untold().is_empty()
+    let has_report = message.records.values().any(|record| record.is_report && !record.is_damaged);
+    let has_failed = |to: &&str| message.records.values().any(|record| record.kept_for.contains(*to));
+    message.untold().iter().all(|to| has_report && has_failed(to))
         && message.records.values().any(|record| !record.is_report && record.is_beyond_repair)
         && message.records.iter().any(|(key, record)| key.0 == host && record.copies > 0)
         && message.faults().iter().any(|fault| {
