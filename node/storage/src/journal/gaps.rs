@@ -100,8 +100,10 @@ pub fn find_gaps(heads: &[&Head], members: &BTreeMap<String, Tail>, kind: Kind, 
                 (None, Tail::Current(_)) => None,
             };
             if let Some(end) = end {
-                let is_back = next.is_none() && members.contains_key(node);
-                let (to_ms, cause) = if is_back { end } else { cut(head.began_ms, end) };
+                // A node that catches up may note the removal of an earlier member of this name late.
+                let is_member =
+                    next.map_or_else(|| members.contains_key(node), |(next, _)| next.node_id == head.node_id);
+                let (to_ms, cause) = if is_member { end } else { cut(head.began_ms, end) };
                 add(head.complete_to_ms, to_ms, cause);
             }
             for (from_ms, to_ms) in head.holes.get(&kind).into_iter().flatten() {
@@ -168,6 +170,16 @@ mod tests {
             gaps.into_iter().map(|gap| (gap.from_ms, gap.to_ms)).collect::<Vec<_>>()
         };
         assert_eq!([gaps(false), gaps(true)], [vec![], vec![(100, 500)]]);
+    }
+
+    #[test]
+    fn the_removal_of_an_earlier_member_hides_no_gap() {
+        let mut first = head("n1", 1, 0, 1_000);
+        first.removals.insert("n2".to_owned(), 10);
+        let heads = [&first, &head("n2", 3, 0, 100), &Head { id: 4, ..head("n2", 3, 300, 1_000) }];
+        let members = [("n1".to_owned(), Tail::Current(1)), ("n2".to_owned(), Tail::Current(4))].into();
+        let gaps = find_gaps(&heads, &members, Kind::TRACKING, 0);
+        assert!(gaps.iter().any(|gap| (gap.from_ms, gap.to_ms) == (100, 300)), "{gaps:?}");
     }
 
     #[test]
