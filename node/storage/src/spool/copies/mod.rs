@@ -144,9 +144,13 @@ fn parse_copy(value: &[u8]) -> Option<(u64, u32, &[u8])> {
 
 /// Whether a key of the default column family belongs to another node's messages, or to this node's membership.
 pub(super) fn is_kept_for_others(stored: &[u8]) -> bool {
-    matches!(stored.first(), Some(&COPY | &FINISHED | &REPLACED))
-        || [TRACKED_FROM, DISPLACED_AT, GONE_BACK_AT].contains(&stored)
-        || membership::KEYS.contains(&stored)
+    matches!(stored.first(), Some(&COPY | &FINISHED | &REPLACED)) || kept_parts().any(|first| first == stored)
+}
+
+/// The single keys among them, and the first bytes of the others.
+pub(super) fn kept_parts() -> impl Iterator<Item = &'static [u8]> {
+    let parts: [&[u8]; 6] = [&[COPY], &[FINISHED], &[REPLACED], TRACKED_FROM, DISPLACED_AT, GONE_BACK_AT];
+    parts.into_iter().chain(membership::KEYS)
 }
 
 /// The message of a stored copy, and the number of its chunks.

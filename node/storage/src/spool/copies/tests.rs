@@ -360,6 +360,37 @@ async fn a_repaired_spool_knows_its_earlier_membership() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_repair_finds_the_membership_behind_a_damaged_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("spool");
+    let first = open(&path).await.0;
+    first.copies().begin_epoch(2).await.unwrap();
+    // The keys of the copies come first, and fill several blocks.
+    for id in 0..2_000 {
+        let value = super::copy_value(0, 0, &rand::random::<[u8; 32]>());
+        first.store.db.put(super::copy_key(MessageId(id), OWNER), value).unwrap();
+    }
+    first.store.db.flush().unwrap();
+    let mut tables = first.store.db.live_files().unwrap().into_iter();
+    let table = tables.find(|table| table.column_family_name == "default").unwrap();
+    first.close().await;
+    drop(first);
+    // Each start retires logs, which a repair would read, too.
+    for _ in 0..2 {
+        open(&path).await.0.close().await;
+    }
+    let table = path.join(table.name.trim_start_matches('/'));
+    let mut bytes = std::fs::read(&table).unwrap();
+    bytes[100] ^= 1;
+    std::fs::write(table, bytes).unwrap();
+
+    let to_repair = path.clone();
+    let report = run_blocking(move || repair(&to_repair, "then")).await.unwrap();
+    assert!(report.unread.iter().any(|line| line.starts_with("default beyond")), "{:?}", report.unread);
+    assert_eq!(open(&path).await.0.copies().epoch(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_message_that_comes_back_keeps_its_content() {
     let dir = tempfile::tempdir().unwrap();
     let first = open(dir.path()).await.0;

@@ -24,7 +24,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 
 use crate::disk::{self, wal_backup, watermark};
 use crate::spool::copies::membership::{LEFT_FILE, note_leaving};
-use crate::spool::copies::{copied_chunks, is_kept_for_others};
+use crate::spool::copies::{copied_chunks, is_kept_for_others, kept_parts};
 use crate::spool::db::failed_index::EVICTED_KEYS;
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::{BODY, Db, ID_BYTES, META, QUARANTINE, Store, TRACKING, chunk_key, families, id_of, key};
@@ -177,18 +177,30 @@ impl Sources {
     }
 
     /// Passes all entries of a column family to `take`, as far as each database can be read.
-    fn for_each(&self, family: &str, mut take: impl FnMut(&[u8], &[u8])) {
+    fn for_each(&self, family: &str, take: impl FnMut(&[u8], &[u8])) {
+        self.for_each_in_parts(family, &BTreeSet::new(), take);
+    }
+
+    /// The same for a column family that has parts with these first keys. After a damaged place, the next part is read.
+    fn for_each_in_parts(&self, family: &str, parts: &BTreeSet<&[u8]>, mut take: impl FnMut(&[u8], &[u8])) {
         for db in &self.databases {
             let Some(handle) = db.cf_handle(family) else { continue };
-            let mut iterator = db.raw_iterator_cf(&handle);
+            let (mut iterator, mut parts) = (db.raw_iterator_cf(&handle), parts.iter());
+            let (mut last, mut first_error) = (Vec::new(), None);
             iterator.seek_to_first();
-            while let Some((stored, value)) = iterator.item() {
-                take(stored, value);
-                iterator.next();
+            loop {
+                while let Some((stored, value)) = iterator.item() {
+                    take(stored, value);
+                    stored.clone_into(&mut last);
+                    iterator.next();
+                }
+                let Err(error) = iterator.status() else { break };
+                first_error.get_or_insert(error);
+                let Some(next) = parts.find(|first| **first > last.as_slice()) else { break };
+                iterator.seek(next);
             }
-            if let Err(error) = iterator.status() {
-                self.unread.borrow_mut().push(format!("{family} beyond a damaged place: {error}"));
-            }
+            let unread = first_error.map(|error| format!("{family} beyond a damaged place: {error}"));
+            self.unread.borrow_mut().extend(unread);
         }
     }
 
@@ -222,7 +234,8 @@ impl Sources {
     /// spool may lack messages, and a new id makes other nodes compare.
     fn write_copies(&self, store: &Store) -> Result<(), SpoolError> {
         let mut written = Ok(());
-        self.for_each(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, |stored, value| {
+        let parts = kept_parts().chain(EVICTED_KEYS).collect();
+        self.for_each_in_parts(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, &parts, |stored, value| {
             if written.is_err() || !(is_kept_for_others(stored) || EVICTED_KEYS.contains(&stored)) {
                 return;
             }
