@@ -92,7 +92,8 @@ impl Value {
             Some(Damage::Corrupt) if !ignores_checksums => Err(Error::corruption()),
             Some(Damage::Corrupt | Damage::Changed) => {
                 let mut bytes = self.bytes.clone();
-                bytes.iter_mut().take(1).for_each(|first| *first ^= 0x20);
+                // Not a flipped bit: a second damage would undo the first.
+                bytes.iter_mut().take(1).for_each(|first| *first = first.wrapping_add(0x21));
                 Ok(bytes)
             }
         }
