@@ -355,7 +355,7 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
             _ if was_returned_as_damaged(&before, host) && is_deletion(&before, &after) => {
                 excuse("a removed machine brings a message that was returned as damaged")
             }
-            _ if is_recent(after.receipt_struck_ms) && is_deletion(&before, &after) => {
+            _ if is_under_way(after.receipt_struck_ms, host) && is_deletion(&before, &after) => {
                 excuse("a disk is lost while its receipt is under way")
             }
             None if is_replaced_by_report(&before, &after) => excuse("a tombstone outlives one copy of its report"),
@@ -468,6 +468,17 @@ pub(crate) fn count_kept() -> usize {
 
 pub(super) fn is_recent(struck_ms: Option<u64>) -> bool {
     struck_ms.is_some_and(|at_ms| at_ms + RECEIPT_MS >= true_ms())
+}
+
+/// Whether `host` may still act on a receipt from before that moment. Its deletion waits while its disk hangs.
+fn is_under_way(struck_ms: Option<u64>, host: usize) -> bool {
+    let has_waited = |struck_ms: u64| {
+        let mut faults = reach::since(true_ms().saturating_sub(RECEIPT_MS)).into_iter();
+        struck_ms + WRITE_WAITS_MS >= true_ms()
+            && faults
+                .any(|one| one.is_on(host) && one.effect == Effect::Interrupts && one.from_ms <= struck_ms + RECEIPT_MS)
+    };
+    is_recent(struck_ms) || struck_ms.is_some_and(has_waited)
 }
 
 fn ids_on(host: usize) -> BTreeSet<u64> {
