@@ -111,6 +111,11 @@ pub fn find_gaps(heads: &[&Head], members: &BTreeMap<String, Tail>, kind: Kind, 
             }
             next = Some((head, head.covers_from(kind).min(chained.map_or(i64::MAX, |(_, from_ms)| from_ms))));
         }
+        // A journal covers the tracking of its spool, and leaves out what the previous journal has.
+        let is_previous_lost = |first: &Head| {
+            kind == Kind::TRACKING && first.previous.is_some_and(|(id, _)| heads.iter().all(|head| head.id != id))
+        };
+        let next = next.map(|(first, from_ms)| (first, if is_previous_lost(first) { first.began_ms } else { from_ms }));
         match (next, tail) {
             (Some((first, from_ms)), _) => match cut(0, (first.began_ms, first.cause_before)) {
                 // An earlier node of this name had no journal.
@@ -180,6 +185,16 @@ mod tests {
         let members = [("n1".to_owned(), Tail::Current(1)), ("n2".to_owned(), Tail::Current(4))].into();
         let gaps = find_gaps(&heads, &members, Kind::TRACKING, 0);
         assert!(gaps.iter().any(|gap| (gap.from_ms, gap.to_ms) == (100, 300)), "{gaps:?}");
+    }
+
+    #[test]
+    fn a_journal_does_not_cover_a_lost_previous_journal() {
+        let covers_from_ms = [(Kind::TRACKING, 0)].into();
+        let second = Head { id: 2, previous: Some((1, 0)), covers_from_ms, ..head("n1", 1, 500, 900) };
+        let members = [("n1".to_owned(), Tail::Current(2))].into();
+        assert_eq!(find_gaps(&[&head("n1", 1, 0, 100), &second], &members, Kind::TRACKING, 0), []);
+        let gaps = find_gaps(&[&second], &members, Kind::TRACKING, 0);
+        assert_eq!(gaps.iter().map(|gap| (gap.from_ms, gap.to_ms)).collect::<Vec<_>>(), [(0, 500)]);
     }
 
     #[test]
