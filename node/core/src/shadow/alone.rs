@@ -17,6 +17,7 @@ use posthouse_runtime::tick::{TICK, tick_or_change};
 use posthouse_storage::spool::{CopyOwner, SpoolError};
 
 use super::peer::{ANSWER_MAX, Peer, within};
+use super::takeover::Outdated;
 use super::{Shadows, Shared};
 
 /// What a node without a quorum has of the messages of silent nodes.
@@ -93,7 +94,7 @@ impl Shadows {
         shared.save_taken_alone().await?;
         self.deliver_alone();
         for owner in owners {
-            shared.queue_copies(state, owner, answering.clone(), epoch).await?;
+            shared.queue_copies(state, owner, answering.clone(), Outdated::Queue, epoch).await?;
         }
         Ok(found)
     }

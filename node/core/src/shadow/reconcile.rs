@@ -10,7 +10,7 @@ use posthouse_runtime::system::small_in_simulation;
 use posthouse_storage::spool::{CopyEntry, CopyOwner, FinishedMessage, MessageFate, MessageId, SpoolError};
 
 use super::peer::{CallError, Peer, within};
-use super::standing::ask_for_ends;
+use super::standing::ask_holders;
 use super::{Shared, TAKEN_OVER_TOTAL, wire};
 
 /// Messages of this node that are compared at a time.
@@ -126,9 +126,9 @@ impl Shared {
         holders.retain(|holder| holder.id != peer.id);
         for part in lost.chunks(FETCHED_AT_ONCE) {
             // The copy of a message that has ended waits for its receipt.
-            let ends = ask_for_ends(state, &mut holders, &part.iter().map(|entry| entry.id).collect::<Vec<_>>()).await;
+            let told = ask_holders(state, &mut holders, &part.iter().map(|entry| entry.id).collect::<Vec<_>>()).await;
             let part: Vec<CopyEntry> =
-                part.iter().zip(ends).filter_map(|(one, end)| end.is_none().then_some(*one)).collect();
+                part.iter().zip(told).filter_map(|(one, told)| told.end.is_none().then_some(*one)).collect();
             let request =
                 pb::FetchCopiesRequest { primary: owner.node_id, entries: part.iter().map(wire::entry).collect() };
             match self.fetch(peer, request, Some(epoch)).await {

@@ -181,19 +181,27 @@ impl Shared {
     }
 }
 
-/// For each message, [`Claim::Ended`] or [`Claim::Ending`] if a holder says so. A lost node may be back, and know of
-/// deliveries of which the copies have not learned.
-pub(super) async fn ask_for_ends(
-    state: &ClusterState,
-    holders: &mut Vec<Peer>,
-    ids: &[MessageId],
-) -> Vec<Option<Claim>> {
+/// What the holders of a takeover know of a message.
+pub(super) struct Told {
+    /// [`Claim::Ended`] or [`Claim::Ending`], if a holder says so.
+    pub(super) end: Option<Claim>,
+    /// The most tracking events of a record that can be fetched.
+    pub(super) events: u32,
+}
+
+/// For each message. A lost node may be back, and know of deliveries of which the copies have not learned.
+pub(super) async fn ask_holders(state: &ClusterState, holders: &mut Vec<Peer>, ids: &[MessageId]) -> Vec<Told> {
     let answers = ask(state, holders, (ids, false), ENDS_WAIT).await;
-    let end = |index: usize| {
-        let is_told = |claim: &Claim| answers.iter().any(|answer| answer.standings[index].claim == *claim);
-        [Claim::Ended, Claim::Ending].into_iter().find(is_told)
+    let told = |index: usize| {
+        let standings = || answers.iter().map(|answer| &answer.standings[index]);
+        let is_told = |claim: &Claim| standings().any(|one| one.claim == *claim);
+        let can_be_fetched = |one: &&Standing| matches!(one.claim, Claim::Owns | Claim::Keeps(_) | Claim::Shadows(_));
+        Told {
+            end: [Claim::Ended, Claim::Ending].into_iter().find(is_told),
+            events: standings().filter(can_be_fetched).map(|one| one.events).max().unwrap_or(0),
+        }
     };
-    (0..ids.len()).map(end).collect()
+    (0..ids.len()).map(told).collect()
 }
 
 /// Asks members about messages. Those that do not answer in `time_max` are removed from `peers`.

@@ -11,17 +11,19 @@ use posthouse_policy::state::{Change, ClusterState};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::system::small_in_simulation;
 use posthouse_runtime::tick::{tick, tick_or_change};
-use posthouse_storage::spool::{CopyOwner, Disposal, MessageId, RecordKey, SpoolError};
+use posthouse_storage::spool::{CopyOwner, Disposal, Examined, MessageId, RecordKey, SpoolError};
 use tokio::time::Instant;
 
 use super::Shared;
 use super::peer::{CallError, Peer};
-use super::standing::ask_for_ends;
+use super::standing::{Told, ask_holders};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long messages that were taken over stay queued while next hops may still reply to what they got. New messages
 /// wait meanwhile.
 const REPLIES_WAIT: Duration = Duration::from_secs(5);
+/// How long a copy waits for a newer record that a holder has. That holder may wait for replies first.
+const NEWER_RECORD_WAIT: Duration = REPLIES_WAIT.saturating_mul(2);
 /// Copies that are taken over at a time.
 const PAGE_ENTRIES: usize = small_in_simulation(1_000, 5);
 /// Pause before a node is asked again that had no answer: as long as that took, within these limits. A silent node holds
@@ -95,20 +97,27 @@ async fn give_up_before(shared: &Shared, epoch: u64) -> Result<u64, SpoolError> 
 /// for other nodes.
 pub(super) async fn adopt(shared: Arc<Shared>) {
     let (mut timer, mut views) = (TakeoverTimer::new(), shared.deps.raft.view());
+    // Takeovers with outdated copies, and when these are queued after all.
+    let mut waits: BTreeMap<(u64, u64), Instant> = BTreeMap::new();
     loop {
         tick_or_change(INTERVAL, &mut views).await;
         let (view, epoch) = (shared.deps.raft.current_view(), shared.deps.spool.copies().epoch());
         let due = timer.due(&view.state, shared.node_id(), uptime_ms());
         shared.adopted().retain(|takeover| due.contains(takeover));
+        waits.retain(|takeover, _| due.contains(takeover));
         if !shared.may_take_over(&view.state, epoch) {
             continue;
         }
         for takeover in due {
-            if shared.adopted().contains(&takeover) {
+            let has_waited = waits.get(&takeover).is_some_and(|until| Instant::now() >= *until);
+            if shared.adopted().contains(&takeover) && !has_waited {
                 continue;
             }
-            match shared.adopt_copies(&view.state, takeover, epoch).await {
-                Ok(_) => {
+            let outdated = if has_waited { Outdated::Queue } else { Outdated::Leave };
+            match shared.adopt_copies(&view.state, takeover, outdated, epoch).await {
+                Ok(Adoption { has_left_some, .. }) => {
+                    waits.remove(&takeover);
+                    waits.extend(has_left_some.then(|| (takeover, Instant::now() + NEWER_RECORD_WAIT)));
                     // Its own shadow must also note what is finished from now on.
                     shared.note_change();
                     shared.adopted().insert(takeover);
@@ -143,6 +152,23 @@ pub(super) async fn collect(shared: Arc<Shared>) {
             }
         }
     }
+}
+
+/// What becomes of a copy if a holder has a newer record of its message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outdated {
+    /// The newer record is about to be fetched.
+    Leave,
+    /// Some recipients may get the message again.
+    Queue,
+}
+
+/// The result of one pass over the copies of a takeover.
+#[derive(Default)]
+pub(super) struct Adoption {
+    queued: u64,
+    /// Whether outdated copies are left.
+    has_left_some: bool,
 }
 
 /// What this node has fetched so far.
@@ -185,51 +211,68 @@ impl Shared {
         state.epoch_of(id) == epoch && self.has_given_up(epoch) && !has_lost_disk(state, id, &self.spool_id)
     }
 
-    /// Makes the copies that this node has of a lost one its own messages, in its `epoch`. Returns how many there were.
+    /// Makes the copies that this node has of a lost one its own messages, in its `epoch`.
     async fn adopt_copies(
         &self,
         state: &ClusterState,
         (primary, ended): (u64, u64),
+        outdated: Outdated,
         epoch: u64,
-    ) -> Result<u64, SpoolError> {
+    ) -> Result<Adoption, SpoolError> {
         debug_assert!(self.has_given_up(epoch), "a node gives up its old epoch before it takes over messages");
         // It may have copies from an earlier time as a shadow: they are outdated.
         if deliverer_of(state, self.node_id(), primary, ended) != Some(self.node_id()) {
-            return Ok(0);
+            return Ok(Adoption::default());
         }
         let holders = self.other_holders(state, (primary, ended));
-        self.queue_copies(state, CopyOwner { node_id: primary, epoch: ended }, holders, epoch).await
+        self.queue_copies(state, CopyOwner { node_id: primary, epoch: ended }, holders, outdated, epoch).await
     }
 
     /// Queues the copies of `owner` in this node's `epoch`, except those of messages that have ended on one of the
-    /// `holders`. Returns how many.
+    /// `holders`.
     pub(super) async fn queue_copies(
         &self,
         state: &ClusterState,
         owner: CopyOwner,
         mut holders: Vec<Peer>,
+        outdated: Outdated,
         epoch: u64,
-    ) -> Result<u64, SpoolError> {
+    ) -> Result<Adoption, SpoolError> {
         let (copies, from) = (self.deps.spool.copies(), state.node_name(owner.node_id));
-        let (mut adopted, mut after) = (0, Some(MessageId(0)));
+        let (mut adoption, mut after) = (Adoption::default(), Some(MessageId(0)));
         while let Some(first) = after {
             let (page, next) = copies.list(owner, first, PAGE_ENTRIES).await?;
             let ids: Vec<MessageId> = page.iter().map(|entry| entry.id).collect();
             if ids.is_empty() {
                 break;
             }
-            let ends = ask_for_ends(state, &mut holders, &ids).await;
-            let disposal = |(id, end): (MessageId, Option<Claim>)| match end {
+            let told = ask_holders(state, &mut holders, &ids).await;
+            let left =
+                if outdated == Outdated::Leave { self.outdated_among(&ids, &told).await } else { BTreeSet::new() };
+            adoption.has_left_some |= !left.is_empty();
+            let disposal = |(id, told): (MessageId, Told)| match told.end {
                 Some(Claim::Ended) => Some((id, Disposal::End(Vec::new()))),
-                Some(_) => None,
-                None => Some((id, Disposal::Adopt(RecordKey::Copy(owner)))),
+                None if !left.contains(&id) => Some((id, Disposal::Adopt(RecordKey::Copy(owner)))),
+                _ => None,
             };
             let queued =
-                copies.dispose((epoch, None), &from, ids.into_iter().zip(ends).filter_map(disposal).collect()).await?;
+                copies.dispose((epoch, None), &from, ids.into_iter().zip(told).filter_map(disposal).collect()).await?;
             self.note_adopted(queued, &from);
-            (adopted, after) = (adopted + queued, next);
+            adoption.queued += queued;
+            after = next;
         }
-        Ok(adopted)
+        Ok(adoption)
+    }
+
+    /// The messages of which a holder has a newer record than this node.
+    async fn outdated_among(&self, ids: &[MessageId], told: &[Told]) -> BTreeSet<MessageId> {
+        let attempted = ids.iter().zip(told).filter(|(_, told)| told.events > 0);
+        let (ids, events): (Vec<MessageId>, Vec<u32>) = attempted.map(|(id, told)| (*id, told.events)).unzip();
+        let is_older = |(own, events): &(Examined, u32)| {
+            own.records.iter().filter_map(|one| one.record.as_ref()).all(|record| u32::from(record.events) < *events)
+        };
+        let own = self.deps.spool.copies().examine(ids, false).await;
+        own.into_iter().zip(events).filter(is_older).map(|(own, _)| own.id).collect()
     }
 
     /// The other members that may have messages of a takeover.
@@ -291,6 +334,8 @@ impl Shared {
             self.collected().insert((primary, ended));
         }
         // A copy may have been stored while the first ones were taken over.
-        Ok(is_everything && is_copied && self.adopt_copies(state, (primary, ended), epoch).await? == 0)
+        Ok(is_everything
+            && is_copied
+            && self.adopt_copies(state, (primary, ended), Outdated::Queue, epoch).await?.queued == 0)
     }
 }

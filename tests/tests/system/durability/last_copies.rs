@@ -2,12 +2,14 @@
 //! shadow of a node that has lost it, or with a successor.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
 use posthouse_tests::clients::visitor::CONSOLE;
+use posthouse_tests::clients::wire::Wire;
 use posthouse_tests::cluster::{START, binary, stop};
-use posthouse_tests::{Book, Device, TestCluster, free_port, needs, until};
+use posthouse_tests::{Book, Device, NextHop, TestCluster, free_port, needs, until};
 use rustix::process::Signal;
 
 use super::shadow::{QUIET, cluster, load, shadow_of, until_queues_are_empty};
@@ -116,13 +118,24 @@ fn a_successor_asks_the_lost_node_what_has_ended() {
     let is_apart = |first: &usize| *first != leader && shadow_of(&cluster, *first).is_some_and(|its| its != leader);
     let first = until(START, "a follower has its copies on the other follower", || (0..3).find(is_apart));
     let (book, shadow) = (Book::default(), 3 - leader - first);
+    let late = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    cluster.ctl.says(&format!("route add late.example --to {late}"), 0, &[]);
     load(&cluster, first, &book, "ended").burst(4, 5);
+    // Only its first recipient gets this message before the takeover.
+    let mut wire = Wire::greeted("127.0.31.7", cluster.nodes[first].smtp).unwrap();
+    for line in
+        ["EHLO device.example", "MAIL FROM:<a@corp.example>", "RCPT TO:<b@corp.example>", "RCPT TO:<c@late.example>"]
+    {
+        wire.expect_to(line, "250").unwrap();
+    }
+    wire.expect_to("DATA", "354").unwrap();
+    wire.expect_to("Subject: half\r\n\r\n.", "250").unwrap();
     cluster.kill_node(shadow);
     hop.greets(true);
     book.settle(&hop, QUIET).demand_whole();
     let own = cluster.own_ctl(first);
     until(START, "the deliveries are recorded", || {
-        (own.try_json(&["queue", "summary"])?["messages"] == 0).then_some(())
+        (own.try_json(&["queue", "summary"])?["by_domain"] == serde_json::json!({"late.example": 1})).then_some(())
     });
     // Before it has chosen another shadow, so the copies that are taken over are outdated.
     stop(cluster.procs[first].as_ref().unwrap().pid());
@@ -135,8 +148,10 @@ fn a_successor_asks_the_lost_node_what_has_ended() {
     cluster.procs[first].as_ref().unwrap().signal(Signal::CONT);
     cluster.wait_healthy();
     until(START, "no takeover is left", || cluster.has_no_takeover().then_some(()));
+    let late = NextHop::start(late);
+    cluster.ctl.says("queue retry --all", 0, &[]);
     until_queues_are_empty(&cluster);
-    assert_eq!(book.account(&hop).most, 1);
+    assert_eq!((book.account(&hop).most, late.arrived().len()), (1, 1));
 }
 
 #[test]
