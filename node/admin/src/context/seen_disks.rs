@@ -162,7 +162,7 @@ impl Registry {
     /// Notes which members are drained, and when their disks go.
     fn follow(&mut self, state: &ClusterState, now_ms: i64) {
         for seen in &mut self.disks {
-            let member = state.members.get(&seen.disk.node_id).filter(|_| !seen.is_replaced);
+            let member = if seen.is_replaced { None } else { state.members.get(&seen.disk.node_id) };
             let before = (seen.is_drained, seen.gone_ms, seen.was_present);
             match member {
                 Some(found) => (seen.is_drained, seen.gone_ms) = (found.value.state == MemberState::Draining, None),

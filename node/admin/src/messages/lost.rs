@@ -54,7 +54,9 @@ pub(crate) async fn search(context: &Context, period: RangeInclusive<i64>) -> Re
 
     let mut lost = Vec::new();
     let mut next_ms = Some(*period.start());
-    while let Some(from_ms) = next_ms.filter(|_| lost.len() < LOST_MAX) {
+    while let Some(from_ms) = next_ms
+        && lost.len() < LOST_MAX
+    {
         let rest = from_ms..=*period.end();
         let page = context.journal.read_long(move |store| open_messages(store, rest)).await;
         let page = page.map_err(|_| SearchError::Unreadable)?;

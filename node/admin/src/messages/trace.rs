@@ -54,7 +54,7 @@ async fn trace_lost(
     let named = messages(context, actor, Some(&letters))?.ids;
     let before = one(request.after.values().max().map_or("", String::as_str))?;
     let (mut ids, has_more) = lost::newest(context, before).await?;
-    let oldest = ids.last().copied().filter(|_| has_more);
+    let oldest = ids.last().copied();
     ids.retain(|id| named.is_empty() || named.contains(id));
 
     let mut reply = MessageTraceReply::default();
@@ -63,7 +63,10 @@ async fn trace_lost(
         request.letters = Some(v1::LetterFilter { id, ..letters });
         reply = trace_any(context, actor, request).await?;
     }
-    if let Some(oldest) = oldest.filter(|_| reply.more.is_empty()) {
+    if let Some(oldest) = oldest
+        && has_more
+        && reply.more.is_empty()
+    {
         let view = context.view();
         reply.more = view.state.members.values().map(|found| (found.value.name.clone(), oldest.to_string())).collect();
         reply.back_to = rfc3339(oldest.made_at_ms());

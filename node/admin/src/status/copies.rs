@@ -292,8 +292,10 @@ fn waiting_for(member: &v1::Member, survey: &Survey<'_>) -> Option<Warning> {
     };
     let risk = mail_risk(WarningKind::WaitsForNode, summary, why).about("node", name).messages(messages);
     let risk = risk.remedy(format!("on {name}"), start_node());
-    let survivor = holders.iter().find(|id| !is_silent(id)).filter(|_| !survey.has_quorum());
-    Some(match survivor {
+    if survey.has_quorum() {
+        return Some(risk);
+    }
+    Some(match holders.iter().find(|id| !is_silent(id)) {
         Some(id) => risk.remedy(format!("if {name} is off for a while, on {}", state.node_name(*id)), deliver_copies()),
         None => risk,
     })
