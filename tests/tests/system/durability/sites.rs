@@ -32,6 +32,8 @@ fn a_survivor_frees_the_mail_of_a_lost_site() {
     let (own, copied) = (Book::default(), Book::default());
     load(&cluster, south, &own, "own").burst(1, 5);
     north.iter().for_each(|index| _ = load(&cluster, *index, &copied, "copied").burst(1, 5));
+    // A stall of the test's disk may have moved the copies away for a while.
+    until_copies_are_on(&cluster, &name);
     north.iter().for_each(|index| cluster.kill_node(*index));
     std::thread::sleep(LEASE_OVER);
     hop.refuses(None);
@@ -71,12 +73,18 @@ pub(super) fn label(cluster: &TestCluster, sites: [&str; 3]) {
 /// Copies leave a drained node at once. Otherwise they would follow the labels after 20 seconds.
 fn move_copies(cluster: &TestCluster, from: [usize; 2], to: &str) {
     from.iter().for_each(|index| _ = cluster.ctl.ok(&["node", "drain", &cluster.nodes[*index].name]));
-    until(START, "the copies have moved", || {
-        let status = cluster.ctl.try_json(&["status"])?;
-        let has_moved = |one: &Value| one["name"] == to || one["shadow"] == to && one["copies_to_move"] == json!([]);
-        status["members"].as_array()?.iter().all(has_moved).then_some(())
-    });
+    until_copies_are_on(cluster, to);
     from.iter().for_each(|index| _ = cluster.ctl.ok(&["node", "resume", &cluster.nodes[*index].name]));
     cluster.wait_healthy();
+}
+
+/// Waits until this node has the copies of all messages of the other nodes.
+fn until_copies_are_on(cluster: &TestCluster, name: &str) {
+    until(2 * START, "the copies have moved", || {
+        let status = cluster.ctl.try_json(&["status"])?;
+        let has_moved =
+            |one: &Value| one["name"] == name || one["shadow"] == name && one["copies_to_move"] == json!([]);
+        status["members"].as_array()?.iter().all(has_moved).then_some(())
+    });
     (0..3).for_each(|index| until_copied(cluster, index));
 }
