@@ -61,8 +61,16 @@ fn taken_over_at(part: &TracedMessage) -> Option<&str> {
     part.events.iter().filter(|event| event.event() == MessageEvent::TakenOver).map(|event| event.time.as_str()).max()
 }
 
+/// `None` while the message waits. A message that has failed on one node may be delivered later by another node.
+fn ended_at(part: &TracedMessage) -> Option<&str> {
+    if part.status().is_waiting() {
+        return None;
+    }
+    part.events.iter().map(|event| event.time.as_str()).max()
+}
+
 fn join(mut parts: Vec<TracedMessage>) -> Option<TracedMessage> {
-    parts.sort_by(|a, b| taken_over_at(a).cmp(&taken_over_at(b)));
+    parts.sort_by(|a, b| (taken_over_at(a), ended_at(a)).cmp(&(taken_over_at(b), ended_at(b))));
     let mut parts = parts.into_iter();
     let mut whole = parts.next()?;
     for part in parts {
@@ -131,6 +139,16 @@ mod tests {
         let recorded = part("A", "n1", "delivered", &[("01", "n1", "accepted"), ("02", "n1", "delivered")]);
         for parts in [[&restored, &recorded], [&recorded, &restored]] {
             assert_eq!(merge(parts.into_iter().cloned().collect()), std::slice::from_ref(&recorded));
+        }
+    }
+
+    #[test]
+    fn the_later_of_two_ends_stands() {
+        let events = [("01", "n1", "accepted"), ("02", "n2", "taken_over"), ("03", "n2", "failed")];
+        let of_spool = part("A", "n1", "failed", &events);
+        let of_journals = part("A", "n1", "delivered", &[&events[..], &[("04", "n1", "delivered")]].concat());
+        for parts in [[&of_spool, &of_journals], [&of_journals, &of_spool]] {
+            assert_eq!(merge(parts.into_iter().cloned().collect()), std::slice::from_ref(&of_journals));
         }
     }
 

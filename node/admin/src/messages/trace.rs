@@ -213,14 +213,16 @@ async fn ask_queues(context: &Context, reading: &Reading<'_>, found: &mut [Trace
     let (here, (mut spools, ..)) = tokio::join!(here, others);
     spools.extend(here);
     let has_all = spools.len() == reading.coverage.members.len() && !was_moving && context.arriving().is_empty();
-    let (mut stored, mut newest) = (HashSet::new(), HashMap::<String, TracedMessage>::new());
+    let stored: HashSet<String> = spools.iter().flat_map(|spool| spool.stored.iter().cloned()).collect();
+    let mut parts = Vec::new();
     for spool in spools {
         let there: HashSet<String> = spool.stored.into_iter().collect();
-        let parts = spool.messages.into_iter();
-        let parts = parts.filter(|part| there.contains(&part.id) || !is_open(part) && !stored.contains(&part.id));
-        newest.extend(parts.map(|part| (part.id.clone(), part)));
-        stored.extend(there);
+        let counts = |part: &TracedMessage| there.contains(&part.id) || !is_open(part) && !stored.contains(&part.id);
+        parts.extend(spool.messages.into_iter().filter(counts));
     }
+    // Merged, so that the result does not depend on which node asks.
+    let mut newest: HashMap<String, TracedMessage> =
+        merge(parts).into_iter().map(|part| (part.id.clone(), part)).collect();
     for message in found.iter_mut().filter(|message| is_open(message)) {
         if let Some(mut part) = newest.remove(&message.id) {
             part.events.retain(|event| event.event() != MessageEvent::Accepted && !message.events.contains(event));
