@@ -17,17 +17,23 @@ pub(super) async fn after_calm(world: &World, host: &Host, recorded: impl Iterat
     let letters = Some(v1::LetterFilter { status: "lost".to_owned(), ..Default::default() });
     let request = v1::MessageTraceRequest { letters, since_secs: 1 << 30, limit: 10_000, ..Default::default() };
     let listed = match admin!(world, host, MessageTrace, request) {
-        Ok(reply) => reply.messages.into_iter().filter(|one| one.message_id.ends_with("@sim>")),
+        Ok(reply) => reply.messages,
         Err(error) => fail("named", None, &format!("all nodes answer, and the lost messages are not listed: {error}")),
     };
-    let listed: BTreeSet<usize> = listed.filter_map(|one| number_in(&one.message_id)).collect();
+    let (listed, reports): (Vec<_>, Vec<_>) = listed.into_iter().partition(|one| one.message_id.ends_with("@sim>"));
+    let listed: BTreeSet<usize> = listed.iter().filter_map(|one| number_in(&one.message_id)).collect();
+    // A report takes the place of its message, also in this list.
+    let is_report_listed = |message: &Message| {
+        message.owed().iter().all(|to| message.in_reports.contains(*to))
+            && reports.iter().any(|report| message.ids.contains(&report.id))
+    };
 
     for message in recorded.map(message).filter(|message| is_lost(message) && message.untold() == message.owed()) {
         // Ids of a clock that is behind may be older than the cluster.
         if has_clock_fault(&message) {
             continue;
         }
-        if !listed.contains(&message.number) {
+        if !listed.contains(&message.number) && !is_report_listed(&message) {
             fail("named", Some(message.number), "is in the records and on no disk, and is not listed as lost");
         }
         if !signals::was_loss_told_since(message.began_ms) && !message.is_reached_by(&[Effect::TurnsBack], 0) {

@@ -67,6 +67,8 @@ pub(crate) struct Message {
     failed_on: BTreeMap<u64, usize>,
     /// When an administrator has released it from quarantine.
     released_ms: Vec<u64>,
+    /// The recipients whose report has had a place.
+    in_reports: BTreeSet<String>,
     /// The recipients whose report has had two places.
     reports_copied: BTreeSet<String>,
     /// When each machine last made it its own.
@@ -191,6 +193,7 @@ pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
             halved_ms: None,
             failed_on: BTreeMap::new(),
             released_ms: Vec::new(),
+            in_reports: BTreeSet::new(),
             reports_copied: BTreeSet::new(),
             owned_since_ms: BTreeMap::new(),
             tenures: BTreeMap::new(),

@@ -230,7 +230,9 @@ fn update(host: usize, id: u64, is_written: bool) {
         if record.is_failed {
             message.failed_on.entry(id).or_insert(host);
         }
-        if !record.is_report {
+        if record.is_report {
+            message.in_reports.extend(record.place_for.iter().cloned());
+        } else {
             message.wants_copy |= wants_copy && message.ever.is_empty();
             message.ever.extend((!record.place_for.is_empty()).then_some(host));
             // A successor may have had an older record in quarantine.
