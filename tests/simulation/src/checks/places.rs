@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use posthouse_simulated_database::stored::{self, Change, Damage, Image, Stored, Value};
 use posthouse_simulated_machine::random::Random;
-use posthouse_simulated_machine::{Machine, lock, true_ms};
+use posthouse_simulated_machine::{Machine, START_MS, lock, true_ms};
 use serde::Deserialize;
 
 use super::reach::{self, Effect, OLD_DATA};
@@ -25,6 +25,8 @@ use crate::outside::number_in;
 const RECEIPT_MS: u64 = 10_000;
 /// A write waits no longer for a full or hanging disk.
 const WRITE_WAITS_MS: u64 = 30_000;
+/// No run lasts longer, also by a clock that drifts.
+const RUN_MS_MAX: i64 = 3_600_000;
 
 thread_local! {
     /// Each machine whose clock was set, when, and how far the clock was ahead before.
@@ -53,6 +55,8 @@ pub(crate) struct Record {
     /// Its record or its content cannot be read, or is wrong.
     pub(super) is_damaged: bool,
     length: u64,
+    /// Since when its age counts, by the clock of the machine that has written the time.
+    since_ms: i64,
     /// The node id and epoch of its owner.
     tenure: (u64, u64),
     /// The recipients for which it is a place. None if it is damaged or not synced.
@@ -88,6 +92,7 @@ struct StoredRecord {
     held: Option<serde::de::IgnoredAny>,
     #[serde(default)]
     wants_copy: bool,
+    received_at_ms: i64,
     kept_since_ms: Option<i64>,
 }
 
@@ -157,6 +162,7 @@ fn read(image: &Image, id: u64) -> Option<(usize, bool, Record)> {
         about = Some((number, record.wants_copy));
         if queued.iter().any(|one| Arc::ptr_eq(one, value)) {
             found.tenure = (record.owner, record.epoch);
+            found.since_ms = record.kept_since_ms.unwrap_or(record.received_at_ms);
         }
         found.is_held |= record.held.is_some();
         if record.kept_since_ms.is_some() && queued.iter().any(|one| Arc::ptr_eq(one, value)) {
@@ -395,7 +401,7 @@ fn of_expired_report<'a>(before: &'a Message, after: &Message) -> Vec<&'a str> {
     // The shadow may delete its copy before the owner has written the end.
     let has_lost_record = |id: u64| before.records.keys().any(|key| key.1 == id && is_gone(key));
     let ended = before.records.iter().filter(|((owner, id), record)| {
-        record.is_report && record.is_queued && was_ahead_by(*owner, 5) && has_lost_record(*id)
+        record.is_report && record.is_queued && seems_older(record, 5, *owner) && has_lost_record(*id)
     });
     let ids: Vec<&str> = ended.map(|(_, record)| &*record.id).collect();
     let is_named =
@@ -420,8 +426,9 @@ fn has_aged(before: &Message, after: &Message, host: usize) -> bool {
     // While the owner's disk hangs, its shadow makes the deletion first.
     let is_deleted = |id| before.records.contains_key(&(host, id)) && !after.records.contains_key(&(host, id));
     let mut failed = before.records.iter().filter(|(_, record)| record.is_failed);
-    was_ahead_by(host, 7) && ends_failed(before, after)
-        || failed.any(|(&(owner, id), _)| is_deleted(id) && was_ahead_by(owner, 7))
+    failed.any(|(&(owner, id), record)| {
+        (owner == host && ends_failed(before, after) || is_deleted(id)) && seems_older(record, 7, owner)
+    })
 }
 
 /// The clock of a machine is about to be set.
@@ -430,9 +437,10 @@ pub(crate) fn before_jump(host: &Host) {
     JUMPS.with_borrow_mut(|jumps| jumps.push((host.machine.clone(), true_ms(), ahead_ms)));
 }
 
-/// Whether the clock of a machine was so many days ahead when it decided on a write.
-fn was_ahead_by(host: usize, days: i64) -> bool {
-    let min_ms = days * 86_400_000;
+/// Whether a record was so many days old by the clock of a machine, when that machine decided on a write. A clock that
+/// was behind when the record was written counts too.
+fn seems_older(record: &Record, days: i64, host: usize) -> bool {
+    let min_ms = record.since_ms + days * 86_400_000 - (START_MS + RUN_MS_MAX);
     let was = |(machine, at_ms, ahead_ms): &(Machine, u64, i64)| {
         host::number_of(machine.ip()) == Some(host)
             && (at_ms + WRITE_WAITS_MS > true_ms() && *ahead_ms > min_ms
