@@ -14,7 +14,7 @@ use posthouse_simulated_machine::random::Random;
 use posthouse_simulated_machine::{Machine, START_MS, lock, true_ms};
 use serde::Deserialize;
 
-use super::reach::{self, Effect, OLD_DATA};
+use super::reach::{self, Effect, OLD_DATA, Struck};
 use super::{MESSAGES, Message, failed_in, message, signals, with_message};
 use crate::faults::Aim;
 use crate::host::{self, Host};
@@ -27,6 +27,7 @@ const RECEIPT_MS: u64 = 10_000;
 const WRITE_WAITS_MS: u64 = 30_000;
 /// No run lasts longer, also by a clock that drifts.
 const RUN_MS_MAX: i64 = 3_600_000;
+const END_OUTLIVES_REPORT: &str = "the end of a recipient outlives copies of its report";
 
 thread_local! {
     /// Each machine whose clock was set, when, and how far the clock was ahead before.
@@ -332,7 +333,6 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
             continue;
         }
         let name = host::name(host);
-        let has_place = |message: &Message, to: &str| message.records.values().any(|one| one.is_place_for(to));
         let lost = before.owed().into_iter().find(|to| has_place(&before, to) && !has_place(&after, to));
         let is_halved = before.holders().len() >= 2 && after.holders().len() == 1 && after.wants_copy;
         let expired = of_expired_report(&before, &after);
@@ -366,7 +366,8 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
             _ if is_under_way(after.receipt_struck_ms, host) && is_deletion(&before, &after) => {
                 excuse("a disk is lost while its receipt is under way")
             }
-            None if is_replaced_by_report(&before, &after) => excuse("a tombstone outlives one copy of its report"),
+            None if is_replaced_by_report(&before, &after) => excuse(END_OUTLIVES_REPORT),
+            Some(_) if have_faults_taken_the_report(&before, &after) => excuse(END_OUTLIVES_REPORT),
             Some(lost) => fail("kept", Some(number), &format!("loses its last place for {lost} by a write of {name}")),
             None => fail("two", Some(number), &format!("goes from two places to one by a write of {name}")),
         }
@@ -391,6 +392,21 @@ fn is_replaced_by_report(before: &Message, after: &Message) -> bool {
         let mut owed = before.owed().into_iter().filter(|to| record.is_place_for(to));
         !record.is_report && owed.all(|to| before.reports_copied.contains(to))
     })
+}
+
+/// Whether each recipient that has lost its last place had failed, and two disks have lost its report. That place was an
+/// older record, which gives way to a record with the failure.
+fn have_faults_taken_the_report(before: &Message, after: &Message) -> bool {
+    let loses_data = |fault: &&Struck| matches!(fault.effect, Effect::Forgets | Effect::TurnsBack);
+    let struck: BTreeSet<usize> = before.faults().iter().filter(loses_data).map(|fault| fault.host).collect();
+    let mut lost = before.owed().into_iter().filter(|to| has_place(before, to) && !has_place(after, to));
+    struck.len() >= 2
+        && before.records.values().all(|record| !record.is_report)
+        && lost.all(|to| before.reports_copied.contains(to))
+}
+
+fn has_place(message: &Message, to: &str) -> bool {
+    message.records.values().any(|record| record.is_place_for(to))
 }
 
 /// A report that cannot be delivered ends there. Returns the recipients that it was about.
