@@ -136,7 +136,11 @@ impl Calm {
                 message.records.iter().map(|((host, _), record)| (*host, record)).filter(|(host, record)| {
                     let host = &self.world.hosts[*host];
                     let is_read_only = host.machine.state().drive.spool == Health::ReadOnly;
+                    // Without Raft it cannot propose a successor, and the leader proposes only a node with copies.
+                    let may_lack_successor = host.machine.state().drive.raft.fails_writes()
+                        && reach::any_since(message.began_ms, &[Effect::Forgets]);
                     is_read_only
+                        && !may_lack_successor
                         && record.is_queued
                         && message.faults_on(host.number) == 1
                         && status.voters >= 3
