@@ -46,7 +46,11 @@ const SEARCHES: &[(&str, &[&str])] = &[
     ),
     (
         "texts of providers, classified where they enter",
-        &["node/outbound/src/oauth/answer.rs", "node/outbound/src/reply_class.rs"],
+        &[
+            "node/core/src/queue/scheduling/failure_watch/replies.rs",
+            "node/outbound/src/oauth/answer.rs",
+            "node/outbound/src/reply_class.rs",
+        ],
     ),
     (
         "texts of RocksDB, clap, the TOML parser and the system, classified where they enter",

@@ -9,13 +9,13 @@ use posthouse_smtp::mail::{EnhancedCode, Reply};
 pub enum ReplyClass {
     /// Too many connections or messages at the moment: send less at a time.
     SlowDown,
-    /// The account may not send as this sender: hold the sender's messages. Providers block accounts that go on trying.
+    /// The account may not send as this sender. Providers block accounts that go on trying, so such mail waits.
     Sender,
     /// Several messages in a row got the same permanent reply, which is in no table: only these messages wait.
     Repeated,
-    /// A quota is used up: wait, and try one message now and then.
+    /// A quota is used up. It may be that of the account, of a sender, or for some recipients.
     Quota,
-    /// The account is refused, whoever the sender is: as for a quota, but an administrator must act.
+    /// The account or a sender is blocked: as for a quota, but an administrator must act.
     Account,
 }
 
@@ -68,7 +68,7 @@ const fn account(reason: &'static str) -> ReplyMeaning {
 const FEWER_CONNECTIONS: ReplyMeaning = slow_down("it allows fewer connections");
 const FEWER_MESSAGES: ReplyMeaning = slow_down("it allows fewer messages at a time");
 const DAILY_QUOTA: ReplyMeaning = quota("the provider's daily quota is used up");
-const BLOCKED_ACCOUNT: ReplyMeaning = account("the provider has blocked the account");
+const BLOCKED_ACCOUNT: ReplyMeaning = account("the provider has blocked the account or the sender");
 const BLOCKED_TENANT: ReplyMeaning = account("the provider has blocked the tenant");
 const BLOCKED_ADDRESS: ReplyMeaning = account("the provider has blocked the address from which this relay sends");
 const WRONG_SENDER: ReplyMeaning = sender("the account may not send as this sender");

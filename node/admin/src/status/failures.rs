@@ -6,7 +6,7 @@ use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 
 use super::refused::{self, NEXT_HOP, REPLY_CHARS_MAX};
-use crate::risk_words::{count, mail_risk};
+use crate::risk_words::{count, mail_risk, wait};
 
 /// The risks if a smart host of this route has blocked the account, or refuses messages in a row.
 pub(crate) fn blocks(answers: &[Option<v1::MemberStatusReply>], route: &str) -> Vec<Warning> {
@@ -17,10 +17,11 @@ pub(crate) fn blocks(answers: &[Option<v1::MemberStatusReply>], route: &str) -> 
     let mut risks = refused::risks(answers, route);
     if let Some(v1::RouteTrouble { next_hop, reply, block, .. }) = blocked.next() {
         let cause = format!("{block}: {reply:.REPLY_CHARS_MAX$}; route {route}");
-        let risk = mail_risk(WarningKind::WaitsForNextHop, format!("messages wait for {next_hop}"), cause)
+        let summary = format!("{} {} for {next_hop}", count(messages), wait(messages));
+        let risk = mail_risk(WarningKind::WaitsForNextHop, summary, cause)
             .about(NEXT_HOP, next_hop)
             .messages(messages)
-            .remedy("when that is mended, to try at once", command!("posthousectl queue retry --all"));
+            .remedy("when that is mended, to try one of them at once", command!("posthousectl queue retry --all"));
         risks = vec![risk];
     }
     risks

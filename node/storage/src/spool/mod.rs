@@ -38,7 +38,7 @@ pub use copies::membership::note_leaving;
 pub use copies::records::{Disposal, Examined, FoundRecord, MessageFate};
 pub use copies::replication::{Copies, CopyLink, CopyPart};
 pub use copies::{CopyEntry, CopyOwner, RecordKey};
-pub use db::arrival::{Arrival, CopyMark, PendingDomain};
+pub use db::arrival::{Arrival, CopyMark, PendingDomain, RecipientsDigest};
 pub use db::failed_index::{Evicted, FailedTotals};
 pub use db::id::{MessageId, MessageIdError};
 pub use db::reader::{BodyReader, StoredMessage};

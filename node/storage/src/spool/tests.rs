@@ -585,7 +585,13 @@ async fn a_message_is_deleted_with_its_last_recipient() {
     // The delay notice was sent, and a restart must not repeat it.
     assert_eq!(
         arrival.domains,
-        [PendingDomain { domain, due_ms: NOW + 60_000, unreached: false, delay_notice_pending: false }]
+        [PendingDomain {
+            domain,
+            due_ms: NOW + 60_000,
+            unreached: false,
+            delay_notice_pending: false,
+            ..arrival.domains[0]
+        }]
     );
     let last = spool.update(update(id, vec![outcome(1, RecipientState::Failed)])).await.unwrap();
     assert_eq!(last.status, Some(TrackingStatus::Partial));

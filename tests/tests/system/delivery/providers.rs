@@ -118,14 +118,14 @@ fn quotas_and_wrong_senders_lose_nothing() {
         let names_quota = |error: &str| error.contains("the provider's daily quota is used up");
         waiting.iter().all(|message| names_quota(message["last_error"].as_str().unwrap())).then_some(())
     });
-    // The first message, and what was under way at that moment. A delay notification needs no attempt.
-    assert!(provider.offered().len() <= 3, "{:?}", provider.offered());
+    // The first two messages, and what was under way at that moment. A delay notification needs no attempt.
+    assert!(provider.offered().len() <= 4, "{:?}", provider.offered());
 
     is_used_up.store(false, Ordering::SeqCst);
     cluster.ctl.ok(&["queue", "retry", "--domain", "quota.example"]);
     until(SOON, "all messages leave", || (provider.accepted().len() == 20).then_some(()));
 
-    // A wrong sender is tried once, and delays no other.
+    // A wrong sender is tried with two recipients, and delays no other.
     let before = provider.offered().len();
     send(node, "foreign@corp.example", "quota.example", 20);
     send(node, "scan@corp.example", "quota.example", 20);
@@ -133,7 +133,7 @@ fn quotas_and_wrong_senders_lose_nothing() {
     let waiting = until(SOON, "the others wait", || Some(listed()).filter(|waiting| waiting.len() == 20));
     assert!(waiting.iter().all(|message| message["sender"].as_str().unwrap().contains("foreign")), "{waiting:?}");
     let refused = provider.offered().len() - before - 20;
-    assert!((1..=3).contains(&refused), "the wrong sender was tried {refused} times");
+    assert!((2..=4).contains(&refused), "the wrong sender was tried {refused} times");
 
     // The size limit is known from the deliveries, and the device is told at once.
     let mut dialog = Dialog::connect("127.0.31.7".parse().unwrap(), node).unwrap();

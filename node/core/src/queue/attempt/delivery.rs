@@ -76,7 +76,7 @@ pub(in crate::queue) async fn deliver(
                     let cause = none.cause.iter().map(|cause| (&cause.label, &cause.reply));
                     let mut refusals = cause.chain(std::iter::once((&none.next_hop, &none.reply)));
                     if let Some((label, reply)) = refusals.find(|(label, reply)| is_throttled(route, label, reply)) {
-                        return Some(refused(label.clone(), reply));
+                        return Some(AttemptResult { refuses_all: true, ..refused(label.clone(), reply) });
                     }
                     counter!(ATTEMPTS_TOTAL, "outcome" => "unreachable").increment(1);
                     return Some(AttemptResult {

@@ -41,7 +41,7 @@ pub(in crate::queue) struct Waiting {
     pub(in crate::queue) newest: Option<MessageId>,
     /// Deferred, and older than a minute.
     pub(in crate::queue) late: u64,
-    /// Older than a minute, and not sent because the next hop refuses their sender.
+    /// Older than a minute, and not sent because the next hop refuses mail like them.
     pub(in crate::queue) refused_sender: u64,
     /// Why a message is ready and not sent, if the queue knows.
     pub(in crate::queue) obstacle: Option<String>,

@@ -27,10 +27,14 @@ impl QueueIndex {
                 part.due_ms = now_ms;
             }
             if let Some(origin) = self.origins.get(entry.origin) {
-                // One message of a blocked destination is tried, and the others follow if it is accepted.
+                // One message of those that are kept back is tried, and the others follow if it is accepted.
                 let waits = |part: &&DomainPart| matches!(part.state, MessageState::Ready | MessageState::Retry);
-                let waiting = entry.parts.iter().filter(waits);
-                waiting.for_each(|part| self.destinations.probe_now(part.destination, (&origin.sender, *id), now_ms));
+                let waiting: BTreeSet<_> = entry.parts.iter().filter(waits).map(|part| part.destination).collect();
+                for destination in waiting {
+                    if self.destinations.is_sparing(destination) {
+                        self.destinations.probe_now(destination, *id, &entry.scope(destination, origin, &self.domains));
+                    }
+                }
             }
             self.due.push(Reverse((now_ms, *id)));
         }

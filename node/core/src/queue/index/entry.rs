@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use posthouse_policy::route::{MessageFacts, QueueAction, RuledMessage, SendConnector, SmartHost};
 use posthouse_smtp::mail::{Domain, ReversePath};
-use posthouse_storage::spool::{CopyMark, Redirect};
+use posthouse_storage::spool::{CopyMark, RecipientsDigest, Redirect};
 
 use super::FindRoute;
+use super::interner::Interner;
 use crate::queue::MessageState;
 use crate::queue::scheduling::destinations::DestinationId;
+use crate::queue::scheduling::failure_watch::MailScope;
 
 #[derive(Debug)]
 pub(super) struct IndexEntry {
@@ -29,6 +31,7 @@ pub(super) struct DomainPart {
     pub(super) due_ms: i64,
     pub(super) domain: u32,
     pub(super) destination: DestinationId,
+    pub(super) recipients: RecipientsDigest,
     pub(super) state: MessageState,
     /// Waits because no next hop could be reached.
     pub(super) unreached: bool,
@@ -58,6 +61,15 @@ impl IndexEntry {
     /// The foremost state of its parts: active before ready, retry and held.
     pub(super) fn state(&self) -> MessageState {
         self.parts.iter().map(|part| part.state).min().unwrap_or(MessageState::Retry)
+    }
+
+    /// What the smart host of `destination` is sent.
+    pub(super) fn scope(&self, destination: DestinationId, origin: &Origin, domains: &Interner<Domain>) -> MailScope {
+        let parts = || self.parts.iter().filter(|part| part.destination == destination);
+        let recipients = parts().map(|part| part.recipients).fold(RecipientsDigest::default(), RecipientsDigest::and);
+        let only = if parts().count() == 1 { parts().next() } else { None };
+        let domain = only.and_then(|part| domains.get(part.domain));
+        MailScope::of(origin.source, &origin.sender, domain.map(|domain| &**domain), recipients)
     }
 }
 

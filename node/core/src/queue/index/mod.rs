@@ -32,7 +32,7 @@ const NO_DESTINATION: DestinationId = u32::MAX;
 /// Domains of one job at most; the message is queued again for the others. Bounds how long the index stays locked.
 const DOMAINS_MAX: usize = 1000;
 
-/// Messages of refused senders that one search for a job puts aside at most, for the same reason.
+/// Messages that one search for a job keeps back at most, for the same reason.
 const KEPT_BACK_MAX: usize = 1000;
 
 /// Due messages that are queued in one call at most, for the same reason.
@@ -145,19 +145,21 @@ impl QueueIndex {
         }
         let state = if arrival.held { MessageState::Held } else { MessageState::Retry };
         let mut parts: Vec<DomainPart> = Vec::with_capacity(arrival.domains.len());
-        for PendingDomain { domain, due_ms, unreached, delay_notice_pending } in arrival.domains {
+        for PendingDomain { domain, due_ms, unreached, delay_notice_pending, recipients } in arrival.domains {
             let unreached = unreached && !arrival.held;
             let domain = self.domains.intern(domain.unwrap_or_else(|| BARE_POSTMASTER.clone()));
             match parts.last_mut().filter(|part| part.domain == domain) {
                 Some(part) => {
                     (part.due_ms, part.unreached) = (part.due_ms.min(due_ms), part.unreached && unreached);
                     part.delay_notice_pending |= delay_notice_pending;
+                    part.recipients = part.recipients.and(recipients);
                     self.domains.release(domain);
                 }
                 None => parts.push(DomainPart {
                     due_ms,
                     domain,
                     destination: NO_DESTINATION,
+                    recipients,
                     state,
                     unreached,
                     seen_waiting: false,
@@ -310,7 +312,11 @@ impl QueueIndex {
                 continue;
             }
             if let Some(origin) = self.origins.get(entry.origin) {
-                if self.destinations.keep_back(destination, &origin.sender, (origin.source, id), now_ms) {
+                let is_kept_back = self.destinations.is_sparing(destination) && {
+                    let mail = entry.scope(destination, origin, &self.domains);
+                    self.destinations.keep_back(destination, (origin.source, id), &mail, now_ms)
+                };
+                if is_kept_back {
                     kept_back += 1;
                     if kept_back == KEPT_BACK_MAX {
                         self.destinations.throttle_until(now_ms);
@@ -329,7 +335,7 @@ impl QueueIndex {
                 (part.state, part.seen_waiting, part.rerouted) = (MessageState::Active, false, false);
             }
             self.counts[MessageState::Active as usize] += 1;
-            self.destinations.message_begins(destination, now_ms);
+            self.destinations.message_begins(destination);
             let began = Began { at_ms: now_ms, active: self.destinations.active_on(destination) };
             let domains = domains.iter().filter_map(|domain| self.domains.get(*domain).map(|name| (**name).clone()));
             let domains = domains.collect();

@@ -1,47 +1,46 @@
-//! What refusals that are not about a message mean for the others: those of the same destination, or of the same
-//! sender.
+//! What refusals that are not about a message mean for the other messages of its destination.
 
 use std::cmp::Reverse;
 
-use posthouse_outbound::ReplyMeaning;
 use posthouse_runtime::clock::rfc3339;
-use posthouse_smtp::mail::ReversePath;
 use posthouse_storage::spool::MessageId;
 
 use super::{Job, NextAttempt, QueueIndex};
-use crate::queue::scheduling::destinations::RouteBlock;
-use crate::queue::scheduling::failure_watch::FailureWatch;
+use crate::queue::scheduling::destinations::{DestinationId, RouteBlock};
+use crate::queue::scheduling::failure_watch::{FailureWatch, MailScope};
 use crate::queue::scheduling::refusal::Refusal;
 use crate::queue::{MessageState, ShareTotals};
 
 impl QueueIndex {
-    /// The next hop refused the message of `job` for a reason of ours. Returns whether an administrator should know.
-    pub(in crate::queue) fn note_refusal(
-        &mut self,
-        job: &Job,
-        sender: &ReversePath,
-        next_hop: &str,
-        meaning: ReplyMeaning,
-        now_ms: i64,
-    ) -> bool {
-        // An attempt that began before the route was changed says nothing about the new one.
-        if !self.destinations.has_route(job.destination, job.route.as_ref()) {
-            return false;
+    /// The next hop of `job` asked for fewer connections or messages at a time.
+    pub(in crate::queue) fn slow_down(&mut self, job: &Job, refusal: Refusal, now_ms: i64) {
+        if self.has_route_of(job) {
+            self.destinations.slow_down(job.destination, refusal, job.began, now_ms);
         }
-        let refusal = Refusal::new(next_hop, meaning);
-        self.destinations.note_refusal(job.destination, (sender, job.id), refusal, job.began, now_ms)
     }
 
-    /// The next hop accepted the message of `job`, or refused it for a reason of its own. Returns whether other
-    /// messages waited for that.
-    pub(in crate::queue) fn note_accepted(&mut self, job: &Job, sender: &ReversePath, now_ms: i64) -> bool {
-        self.destinations.note_accepted(job.destination, sender, job.began, now_ms)
+    /// The next hop accepted the message of `job`, or refused it for a reason of its own.
+    pub(in crate::queue) fn keep_pace(&mut self, job: &Job, now_ms: i64) {
+        self.destinations.keep_pace(job.destination, job.began, now_ms);
     }
 
-    /// What the smart hosts of `job` have replied so far. `None` on a route by MX, and after a change of the route.
-    pub(in crate::queue) fn watch(&mut self, job: &Job) -> Option<&mut FailureWatch> {
-        let is_current = job.mx_domain.is_none() && self.destinations.has_route(job.destination, job.route.as_ref());
-        self.destinations.watch(job.destination).filter(|_| is_current)
+    /// Tells the watch of the smart hosts of `job` about their replies. `None` on a route by MX, and after a change of
+    /// the route.
+    pub(in crate::queue) fn watch<T>(&mut self, job: &Job, tell: impl FnOnce(&mut FailureWatch) -> T) -> Option<T> {
+        if job.mx_domain.is_some() || !self.has_route_of(job) {
+            return None;
+        }
+        self.destinations.watch(job.destination, tell)
+    }
+
+    /// An attempt that began before its route was changed says nothing about the new route.
+    fn has_route_of(&self, job: &Job) -> bool {
+        self.destinations.has_route(job.destination, job.route.as_ref())
+    }
+
+    pub(super) fn scope(&self, id: MessageId, destination: DestinationId) -> Option<MailScope> {
+        let entry = self.messages.get(&id)?;
+        Some(entry.scope(destination, self.origins.get(entry.origin)?, &self.domains))
     }
 
     pub(in crate::queue) fn blocks(&self, now_ms: i64) -> Vec<RouteBlock> {
@@ -72,7 +71,7 @@ impl QueueIndex {
         });
     }
 
-    /// Prepares for new attempts: queues the probes of held senders, and takes this node's shares of the routes'
+    /// Prepares for new attempts: queues the probes of messages that are kept back, and takes this node's shares of the routes'
     /// totals.
     pub(in crate::queue) fn refresh_limits(&mut self, share: &ShareTotals, now_ms: i64) {
         self.destinations.queue_probes(now_ms);
@@ -82,13 +81,14 @@ impl QueueIndex {
     /// Why a message that is ready waits, if its next hop refused others before it.
     pub(in crate::queue) fn obstacle(&self, id: MessageId, now_ms: i64) -> Option<String> {
         let entry = self.messages.get(&id)?;
-        let sender = &self.origins.get(entry.origin)?.sender;
         let mut ready = entry.parts.iter().filter(|part| part.state == MessageState::Ready);
         if let Some(limit) = ready.clone().find_map(|part| self.destinations.get(part.destination)?.daily_limit()) {
             return Some(limit);
         }
-        let (refusal, next_ms) =
-            ready.find_map(|part| self.destinations.get(part.destination)?.obstacle(sender, now_ms))?;
+        let (refusal, next_ms) = ready.find_map(|part| {
+            let destination = self.destinations.get(part.destination).filter(|one| one.is_limited())?;
+            destination.obstacle(&self.scope(id, part.destination)?, now_ms)
+        })?;
         Some(refusal.with_details(&match next_ms {
             Some(next_ms) => format!("next attempt at {}", rfc3339(next_ms)),
             None => "it is sent in turn".to_owned(),

@@ -40,7 +40,7 @@ impl QueueIndex {
                 }
                 let Some(waiting) = census.waiting.get_mut(name) else { continue };
 
-                self.count_part(waiting, (*id, part, origin), census.now_ms);
+                self.count_part(waiting, *id, part, census.now_ms);
                 if waiting.due.len() < DUE_MAX {
                     let fresh_from_ms = census.fresh_from_ms.get(name).copied().unwrap_or(census.started_ms);
                     self.note_due(waiting, (*id, part, origin), id.made_at_ms() >= fresh_from_ms);
@@ -50,7 +50,7 @@ impl QueueIndex {
         messages.next().map(|(id, _)| *id)
     }
 
-    fn count_part(&self, waiting: &mut Waiting, (id, part, origin): (MessageId, &DomainPart, &Origin), now_ms: i64) {
+    fn count_part(&self, waiting: &mut Waiting, id: MessageId, part: &DomainPart, now_ms: i64) {
         // Ids are read in order.
         if waiting.newest.replace(id) == Some(id) {
             return;
@@ -65,7 +65,8 @@ impl QueueIndex {
         } else if part.state == MessageState::Ready
             && let Some(destination) = self.destinations.get(part.destination)
         {
-            let is_refused = destination.refuses(&origin.sender);
+            let is_refused = self.destinations.is_sparing(part.destination)
+                && self.scope(id, part.destination).is_some_and(|mail| destination.refuses(&mail));
             waiting.refused_sender += u64::from(is_refused);
             if waiting.obstacle.is_none() && (is_refused || destination.is_held_up(now_ms)) {
                 waiting.obstacle = self.obstacle(id, now_ms);

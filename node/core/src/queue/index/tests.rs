@@ -11,6 +11,8 @@ use super::reachability::PROBE_INTERVAL_MS;
 use super::*;
 use crate::queue::QueueSettings;
 use crate::queue::flow::census::Census;
+use crate::queue::scheduling::failure_watch::MailScope;
+use crate::queue::scheduling::refusal::Refusal;
 
 const NOW: i64 = 1_000_000;
 
@@ -26,7 +28,13 @@ fn domain(name: &str) -> Domain {
 }
 
 fn pending(name: &str, due_ms: i64, unreached: bool) -> PendingDomain {
-    PendingDomain { domain: Some(domain(name)), due_ms, unreached, delay_notice_pending: true }
+    PendingDomain {
+        domain: Some(domain(name)),
+        due_ms,
+        unreached,
+        delay_notice_pending: true,
+        recipients: Default::default(),
+    }
 }
 
 fn arrival(id: u64, domains: &[&str]) -> Arrival {
@@ -297,8 +305,10 @@ fn a_refusal_of_the_old_route_holds_nothing_on_the_new_one() {
             index.make_ready(NOW, &corrected);
         }
         let meaning = ReplyMeaning { class: ReplyClass::Sender, reason: "the account may not send as this sender" };
-        let is_news = index.note_refusal(&job, &ReversePath::Null, "hub.example:25", meaning, NOW);
-        assert_eq!((is_news, index.next_job(NOW).is_some()), (!is_corrected, is_corrected));
+        let refusal = Refusal::new("hub.example:25", meaning);
+        let is_news =
+            index.watch(&job, |watch| watch.sparing.refused((job.id, &MailScope::default()), refusal, true, NOW));
+        assert_eq!((is_news.is_some(), index.next_job(NOW).is_some()), (!is_corrected, is_corrected));
     }
 }
 

@@ -9,8 +9,7 @@ use posthouse_storage::spool::{
 };
 
 use super::dsn::ReportedRecipient;
-use crate::queue::scheduling::failure_watch::{REPEATED, REPEATED_RETRY_MS};
-use crate::queue::scheduling::pace::REFUSED_RETRY_MS;
+use crate::queue::scheduling::failure_watch::{REFUSED_RETRY_MS, REPEATED, REPEATED_RETRY_MS};
 use crate::queue::scheduling::refusal::Refusal;
 use crate::queue::scheduling::schedule::{AfterDeferral, after_deferral};
 use crate::queue::{NodeFacts, QueueSettings};
@@ -165,7 +164,7 @@ impl JobFacts<'_> {
         self.route
             .filter(|_| !(self.unreached || self.still_ready))
             .and_then(|route| reply_meaning(route, self.next_hop, reply))
-            .or_else(|| self.is_repeated.then_some(REPEATED))
+            .or_else(|| (self.is_repeated && reply.code.is_permanent()).then_some(REPEATED))
     }
 
     fn has_expired(&self) -> bool {

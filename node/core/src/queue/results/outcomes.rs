@@ -46,6 +46,8 @@ pub(in crate::queue) struct AttemptResult {
     pub(in crate::queue) still_ready: bool,
     /// The next hop gives the same refusal to several messages.
     pub(in crate::queue) is_repeated: bool,
+    /// The next hop has refused the connection or the login, and so each message.
+    pub(in crate::queue) refuses_all: bool,
     /// How the next hop got the message, for tracking; empty if as it is stored.
     pub(in crate::queue) changes: String,
 }
@@ -62,6 +64,7 @@ impl AttemptResult {
             is_tls: false,
             still_ready: false,
             is_repeated: false,
+            refuses_all: false,
             changes: String::new(),
         }
     }
@@ -80,8 +83,18 @@ pub(in crate::queue) async fn record_outcomes(
     result: AttemptResult,
     pending_writes: &mut PendingWrites,
 ) -> Result<(), SpoolError> {
-    let AttemptResult { next_hop, outcomes, unreached, cause, dsn_offered, is_tls, still_ready, is_repeated, changes } =
-        result;
+    let AttemptResult {
+        next_hop,
+        outcomes,
+        unreached,
+        cause,
+        dsn_offered,
+        is_tls,
+        still_ready,
+        is_repeated,
+        changes,
+        ..
+    } = result;
     let _turn = shared.workload.rewrite(record, indexes.len()).await;
     let now_ms = now_ms();
     let backlog = if unreached { shared.index().unreached_on(job.destination) } else { 0 };

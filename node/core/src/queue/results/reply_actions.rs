@@ -1,25 +1,28 @@
-//! Refusals that are not about a message, but about our speed, a quota, our account or the sender. None of them fails a
-//! message. One that came too early is queued again, as if it had not been tried.
+//! Tells the queue what the replies to a message show beyond that message: about our speed, a quota, our account or the
+//! sender. Such refusals fail no message. One that came too early is queued again, as if it had not been tried.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use metrics::counter;
 use posthouse_outbound::{ATTEMPTS_TOTAL, Outcome, ReplyClass, ReplyMeaning, names_only_recipients, reply_meaning};
 use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
-use posthouse_smtp::mail::{HopName, Reply};
+use posthouse_smtp::mail::{Domain, HopName, Reply};
 use posthouse_smtp::smtp::client::{Cause, FailedAttempt};
-use posthouse_storage::spool::MessageRecord;
+use posthouse_storage::spool::{MessageRecord, Recipient, RecipientsDigest};
 use tokio::time::Instant;
 
-use super::dsn::is_own_report;
 use super::outcomes::{AttemptResult, RecipientIndexes};
 use crate::queue::index::Job;
-use crate::queue::scheduling::failure_watch::{Answered, MailScope, REPEATED, Refused, is_sending_limit, may_be_block};
+use crate::queue::scheduling::failure_watch::{
+    Answered, FailureWatch, MailScope, REPEATED, Refused, is_sending_limit, may_be_block,
+};
+use crate::queue::scheduling::refusal::Refusal;
 use crate::queue::shared::QueueShared;
 
-/// Defers the recipients that the next hop refused for good for a reason of ours. Returns whether it refused any, for
-/// good or not.
+/// Defers the recipients that the next hop refused for good, if the cause may not be theirs. Returns whether it refused
+/// any for such a cause, for good or not.
 pub(in crate::queue) fn keep_refused(
     shared: &QueueShared,
     job: &Job,
@@ -28,97 +31,155 @@ pub(in crate::queue) fn keep_refused(
     result: &mut AttemptResult,
 ) -> bool {
     let Some(route) = job.route.as_deref() else { return false };
-    explain_sandbox(record, indexes, result);
-    result.is_repeated = is_repeated(shared, job, record, indexes, result);
+    if result.outcomes.iter().all(is_delivered) {
+        return false;
+    }
+    if explain_sandbox(record, indexes, result) {
+        return false;
+    }
+    let doubtful = doubtful_refusals(route, record, indexes, result);
+    let waits = !doubtful.is_empty() && watch_refusal(shared, job, record, &doubtful, result);
+
     let AttemptResult { next_hop, outcomes, is_repeated, .. } = result;
     let mut refused_any = false;
-    for outcome in outcomes {
-        // A limit can also be reached in the middle of the recipients.
-        let is_limit = !route.mx && is_sending_limit(outcome);
-        if !*is_repeated && !is_limit && meaning_of(route, next_hop, outcome).is_none() {
-            continue;
-        }
-        refused_any = true;
-        if let Outcome::Failed { reply, .. } = outcome {
-            *outcome = Outcome::deferred(reply);
+    for (place, outcome) in outcomes.iter_mut().enumerate() {
+        let is_known = meaning_of(route, next_hop, outcome).is_some();
+        let is_doubtful = doubtful.binary_search_by_key(&place, |(place, _)| *place).is_ok();
+        if is_known || is_doubtful && (waits || is_sending_limit(outcome)) {
+            *is_repeated |= !is_known;
+            *outcome = Outcome::deferred(outcome.reply());
+            refused_any = true;
         }
     }
     refused_any
 }
 
+/// The recipients whom a smart host has refused for what may be a block or a limit, with the places of their outcomes.
+fn doubtful_refusals<'a>(
+    route: &SendConnector,
+    record: &'a MessageRecord,
+    indexes: &RecipientIndexes,
+    result: &AttemptResult,
+) -> Vec<(usize, &'a Recipient)> {
+    if route.mx || result.unreached {
+        return Vec::new();
+    }
+    let accepted = domains_with(record, indexes, result, is_delivered);
+    let is_doubtful = |outcome: &Outcome, recipient: &Recipient| match meaning_of(route, &result.next_hop, outcome) {
+        Some(meaning) => meaning.class != ReplyClass::SlowDown,
+        // A limit can also be reached in the middle of the recipients.
+        None => is_sending_limit(outcome) || may_be_block(outcome) && !accepted.contains(recipient.path.filed_under()),
+    };
+    let all = answers(record, indexes, result).enumerate();
+    let doubtful = all.filter(|(_, (recipient, outcome))| is_doubtful(outcome, recipient));
+    doubtful.map(|(place, (recipient, _))| (place, recipient)).collect()
+}
+
+/// Tells the route's watch of a refusal. Returns whether its recipients wait.
+fn watch_refusal(
+    shared: &QueueShared,
+    job: &Job,
+    record: &MessageRecord,
+    doubtful: &[(usize, &Recipient)],
+    result: &AttemptResult,
+) -> bool {
+    let (Some(route), Some(&(place, first))) = (job.route.as_deref(), doubtful.first()) else { return false };
+    let Some(outcome) = result.outcomes.get(place) else { return false };
+    let refused = Refused {
+        reply: outcome.reply(),
+        reason: meaning_of(route, &result.next_hop, outcome).map(|meaning| meaning.reason),
+        is_limit: is_sending_limit(outcome),
+        is_about_recipient: matches!(outcome, Outcome::Failed { is_about_recipient: true, .. }),
+        has_waited: matches!(FailedAttempt(&first.last_reply).first().cause, Cause::RefusesSeveral { .. }),
+        is_trusted: shared.is_from_trusted_client(record),
+    };
+    let recipients = digest(doubtful.iter().map(|(_, recipient)| *recipient));
+    let message = answered(job, record, &result.next_hop, first.path.filed_under(), recipients);
+
+    shared.has_refusals.store(true, Ordering::Relaxed);
+    let waits = shared.index().watch(job, |watch| watch.refused(&message, &refused, now_ms()));
+    // After a change of the route, the new route decides.
+    waits.unwrap_or(refused.has_waited)
+}
+
 /// Replaces the reply of Amazon SES about recipients that are not verified, which reads as a refusal of the sender.
-fn explain_sandbox(record: &MessageRecord, indexes: &RecipientIndexes, result: &mut AttemptResult) {
-    let Some(Outcome::Failed { reply, .. }) = result.outcomes.first() else { return };
+/// Returns whether it was that reply.
+fn explain_sandbox(record: &MessageRecord, indexes: &RecipientIndexes, result: &mut AttemptResult) -> bool {
+    let Some(Outcome::Failed { reply, .. }) = result.outcomes.first() else { return false };
     let recipients = indexes.iter().filter_map(|index| record.recipients.get(*index));
     if !names_only_recipients(reply, &recipients.map(|one| one.path.text()).collect::<Vec<_>>()) {
-        return;
+        return false;
     }
     let named = reply.text().rsplit_once(": ").map(|(_, named)| named.to_owned()).unwrap_or_default();
     let text = format!("the account at Amazon SES is in the sandbox, where recipients must be verified too: {named}");
     let mut reply = Reply::new(550, None, text);
     reply.is_received = true;
     result.outcomes.fill(Outcome::Failed { reply, is_about_recipient: true });
+    true
 }
 
-/// Whether a smart host has refused the whole message as it refused the messages before, with a reply that is in no
-/// table.
-fn is_repeated(
+/// Lets messages go on after the next hop has accepted a message, or refused it for a reason of its own. `waits`: other
+/// recipients of the message are refused for now.
+fn note_answer(
     shared: &QueueShared,
     job: &Job,
     record: &MessageRecord,
     indexes: &RecipientIndexes,
     result: &AttemptResult,
-) -> bool {
-    let AttemptResult { next_hop, outcomes, .. } = result;
-    let (Some(route), Some(Outcome::Failed { reply, is_about_recipient })) = (&job.route, outcomes.first()) else {
-        return false;
-    };
-    let is_limit = outcomes.iter().all(is_sending_limit);
-    if !(is_limit || outcomes.iter().all(may_be_block)) || reply_meaning(route, next_hop, reply).is_some() {
-        return false;
-    }
-    let Some(first) = indexes.first().and_then(|index| record.recipients.get(*index)) else { return false };
-    let refused = Refused {
-        is_limit,
-        reply,
-        recipient: is_about_recipient.then(|| first.path.text()),
-        has_waited: matches!(FailedAttempt(&first.last_reply).first().cause, Cause::RefusesSeveral { .. }),
-        is_trusted: shared.is_from_trusted_client(record),
-    };
-    shared.has_refusals.store(true, Ordering::Relaxed);
-    shared.index().watch(job).is_some_and(|watch| watch.is_block(&answered(job, record, next_hop), refused, now_ms()))
-}
-
-fn answered<'a>(job: &Job, record: &MessageRecord, next_hop: &'a str) -> Answered<'a> {
-    let scope = MailScope {
-        client: Some(record.source_addr).filter(|_| !is_own_report(record)),
-        sender: Some(record.reverse_path.clone()),
-        domain: job.domains.first().filter(|_| job.domains.len() == 1).cloned(),
-    };
-    Answered { id: job.id, next_hop: HopName::parse(next_hop).host_and_port, scope, began_ms: job.began.at_ms }
-}
-
-/// Lets messages go on after the next hop has accepted a message, or refused it for a reason of its own.
-fn note_answer(shared: &QueueShared, job: &Job, record: &MessageRecord, result: &AttemptResult, now_ms: i64) {
-    let AttemptResult { next_hop, outcomes, .. } = result;
-    if !outcomes.iter().any(is_about_message) {
+    waits: bool,
+) {
+    let has_delivered = result.outcomes.iter().any(is_delivered);
+    if !has_delivered && (waits || !result.outcomes.iter().any(is_refused_for_good)) {
         return;
     }
-    let is_delivered = outcomes.iter().any(|outcome| matches!(outcome, Outcome::Delivered { .. }));
-    if !is_delivered && job.mx_domain.is_none() {
+    if !has_delivered && job.mx_domain.is_none() {
         shared.has_refusals.store(true, Ordering::Relaxed);
     } else if !shared.has_refusals.load(Ordering::Relaxed) {
         return;
     }
+
+    let domains = domains_with(record, indexes, result, if has_delivered { is_delivered } else { is_refused_for_good });
     let mut index = shared.index();
-    let mut has_released = index.note_accepted(job, &record.reverse_path, now_ms);
-    if is_delivered && let Some(watch) = index.watch(job) {
-        watch.delivered(&answered(job, record, next_hop));
-        has_released |= watch.holds_any();
+    if !waits {
+        index.keep_pace(job, now_ms());
     }
-    if has_released {
+    let has_waiting = index.watch(job, |watch| {
+        let has_waiting = watch.holds_any();
+        for domain in domains {
+            let message = answered(job, record, &result.next_hop, domain, RecipientsDigest::default());
+            if has_delivered { watch.accepted(&message) } else { watch.answered(&message) }
+        }
+        if has_delivered && !waits {
+            watch.delivered(job.id);
+        }
+        has_waiting
+    });
+    if has_waiting == Some(true) {
         shared.wake.notify_one();
     }
+}
+
+/// Keeps mail like the refused message back, so that the provider does not see it. Returns whether that is new.
+fn spare_provider(
+    watch: &mut FailureWatch,
+    job: &Job,
+    record: &MessageRecord,
+    indexes: &RecipientIndexes,
+    result: &AttemptResult,
+    meaning: ReplyMeaning,
+) -> bool {
+    let sender = &record.reverse_path;
+    let mail = if result.refuses_all {
+        MailScope::default()
+    } else {
+        let only_domain = if job.domains.len() == 1 { job.domains.first() } else { None };
+        let recipients = digest(answers(record, indexes, result).map(|(recipient, _)| recipient));
+        MailScope::of(record.source_addr, sender, only_domain, recipients)
+    };
+    // With `rewrite_from` the next hop gets all messages from the same sender, except reports.
+    let is_rewritten = job.route.as_ref().is_some_and(|route| route.rewrite_from.is_some()) && !sender.is_null();
+    let may_be_account = meaning.class != ReplyClass::Sender || is_rewritten;
+    watch.sparing.refused((job.id, &mail), Refusal::new(&result.next_hop, meaning), may_be_account, now_ms())
 }
 
 /// Applies what the replies to a message show about its destination, and about the recipients of a smart host. Returns
@@ -145,32 +206,42 @@ pub(in crate::queue) fn note_replies(
             }
         }
     }
-    let (now_ms, sender) = (now_ms(), &record.reverse_path);
-    let meaning = |outcome| meaning_of(route, next_hop, outcome).or_else(|| result.is_repeated.then_some(REPEATED));
-    let meanings = || outcomes.iter().map(meaning);
-    let Some(gravest) = meanings().flatten().max_by_key(|meaning| meaning.class) else {
-        note_answer(shared, job, record, result, now_ms);
-        return false;
+    let meaning = |outcome: &Outcome| {
+        let is_repeated =
+            result.is_repeated && matches!(outcome, Outcome::Deferred { reply } if reply.code.is_permanent());
+        meaning_of(route, next_hop, outcome).or_else(|| is_repeated.then_some(REPEATED))
     };
+    let meanings = || outcomes.iter().map(meaning);
+    let gravest = meanings().flatten().max_by_key(|meaning| meaning.class);
+    note_answer(shared, job, record, indexes, result, gravest.is_some());
+    let Some(gravest) = gravest else { return false };
+
     shared.has_refusals.store(true, Ordering::Relaxed);
+    let now_ms = now_ms();
     let has_expired = now_ms >= shared.schedule(now_ms).on(Some(route)).expires_at_ms(record.received_at_ms);
     let is_early = !has_expired && meanings().all(|one| one.is_some_and(|one| one.class == ReplyClass::SlowDown));
     let reply = outcomes.iter().find(|one| meaning(one) == Some(gravest)).map(Outcome::reply);
-    let is_news = {
+    let is_news = if gravest.class == ReplyClass::SlowDown {
         let mut index = shared.index();
-        if let (Some(watch), Some(reply)) = (index.watch(job), reply.filter(|_| gravest.class != ReplyClass::SlowDown))
-        {
-            watch.quote(next_hop, reply);
-        }
-        let is_news = index.note_refusal(job, sender, next_hop, gravest, now_ms);
+        index.slow_down(job, Refusal::new(next_hop, gravest), now_ms);
         if is_early {
             index.requeue_job(job, now_ms);
         }
-        is_news
+        false
+    } else {
+        // Mail like a message that was accepted for some recipients needs its attempt.
+        let is_counted = gravest != REPEATED && !outcomes.iter().any(is_delivered);
+        let tell = |watch: &mut FailureWatch| {
+            if let Some(reply) = reply {
+                watch.quote(next_hop, reply);
+            }
+            is_counted && spare_provider(watch, job, record, indexes, result, gravest)
+        };
+        shared.index().watch(job, tell).unwrap_or(false)
     };
     let reply = reply.map(ToString::to_string).unwrap_or_default();
     if is_news {
-        report(&route.name, &sender.text(), next_hop, gravest, &reply);
+        report(&route.name, &record.reverse_path.text(), next_hop, gravest, &reply);
     }
     if is_early {
         let next_hop = next_hop.as_str();
@@ -201,11 +272,46 @@ fn meaning_of(route: &SendConnector, next_hop: &str, outcome: &Outcome) -> Optio
     }
 }
 
-/// Whether the next hop has accepted the message, or refused it for good for a reason of its own.
-fn is_about_message(outcome: &Outcome) -> bool {
-    match outcome {
-        Outcome::Delivered { .. } => true,
-        Outcome::Failed { reply, .. } => reply.is_received,
-        Outcome::Deferred { .. } => false,
-    }
+fn answered<'a>(
+    job: &Job,
+    record: &MessageRecord,
+    next_hop: &'a str,
+    domain: &Domain,
+    recipients: RecipientsDigest,
+) -> Answered<'a> {
+    let scope = MailScope::of(record.source_addr, &record.reverse_path, Some(domain), recipients);
+    Answered { id: job.id, next_hop: HopName::parse(next_hop).host_and_port, scope, began_ms: job.began.at_ms }
+}
+
+/// Each recipient of an attempt with its outcome.
+fn answers<'a, 'b>(
+    record: &'a MessageRecord,
+    indexes: &'b RecipientIndexes,
+    result: &'b AttemptResult,
+) -> impl Iterator<Item = (&'a Recipient, &'b Outcome)> {
+    indexes.iter().filter_map(|index| record.recipients.get(*index)).zip(&result.outcomes)
+}
+
+/// The domains of the recipients with such an outcome.
+fn domains_with<'a>(
+    record: &'a MessageRecord,
+    indexes: &RecipientIndexes,
+    result: &AttemptResult,
+    is_wanted: fn(&Outcome) -> bool,
+) -> BTreeSet<&'a Domain> {
+    let wanted = answers(record, indexes, result).filter(|(_, outcome)| is_wanted(outcome));
+    wanted.map(|(recipient, _)| recipient.path.filed_under()).collect()
+}
+
+fn digest<'a>(recipients: impl Iterator<Item = &'a Recipient>) -> RecipientsDigest {
+    recipients.map(|one| RecipientsDigest::of(&one.path)).fold(RecipientsDigest::default(), RecipientsDigest::and)
+}
+
+fn is_delivered(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Delivered { .. })
+}
+
+/// Whether the next hop itself has refused a recipient for good.
+fn is_refused_for_good(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Failed { reply, .. } if reply.is_received)
 }

@@ -11,8 +11,6 @@ pub(in crate::queue) struct FairQueue {
     by_source: HashMap<IpAddr, VecDeque<MessageId>>,
     turns: VecDeque<IpAddr>,
     len: usize,
-    /// The source of the message that was taken last.
-    last: Option<IpAddr>,
 }
 
 impl FairQueue {
@@ -31,7 +29,6 @@ impl FairQueue {
 
     pub(in crate::queue) fn pop(&mut self) -> Option<MessageId> {
         let source = self.turns.pop_front()?;
-        self.last = Some(source);
         let messages = self.by_source.get_mut(&source)?;
         let id = messages.pop_front();
         self.len -= usize::from(id.is_some());
@@ -41,13 +38,6 @@ impl FairQueue {
             self.turns.push_back(source);
         }
         id
-    }
-
-    /// Lets another source go first if it would be the turn of the same source as last time.
-    pub(in crate::queue) fn prefer_another_source(&mut self) {
-        if self.turns.len() > 1 && self.turns.front() == self.last.as_ref() {
-            self.turns.rotate_left(1);
-        }
     }
 
     pub(in crate::queue) fn len(&self) -> usize {

@@ -3,7 +3,6 @@
 pub(super) mod destinations;
 pub(super) mod failure_watch;
 mod fair_queue;
-mod held_senders;
 pub(super) mod other_clocks;
 pub(super) mod pace;
 pub(super) mod refusal;

@@ -2,7 +2,7 @@
 //!
 //! After "slow down" the number of connections is halved. It grows again with the messages that are accepted, up to one
 //! below the number that was refused; that one is tried again after a while. If even one connection is too many, there
-//! are pauses. While a quota is used up, or the account is refused, only one message in a quarter of an hour is sent.
+//! are pauses.
 
 use super::refusal::Refusal;
 
@@ -16,13 +16,10 @@ const CEILING_MAX_MS: i64 = 600_000;
 const FORGOTTEN_AFTER_MS: i64 = 600_000;
 /// How long the last refusal explains why messages wait.
 const EXPLAINS_MS: i64 = 60_000;
-/// Time between two messages to a next hop whose quota is used up, or that refuses the account or the sender.
-pub(in crate::queue) const REFUSED_RETRY_MS: i64 = 15 * 60_000;
 
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Pace {
     slowed: Option<Slowed>,
-    blocked: Option<Blocked>,
 }
 
 /// The next hop asked to slow down.
@@ -45,14 +42,6 @@ struct Slowed {
     has_accepted: bool,
 }
 
-/// A quota is used up, or the account is refused.
-#[derive(Debug)]
-struct Blocked {
-    refusal: Refusal,
-    since_ms: i64,
-    probe_at_ms: i64,
-}
-
 impl Pace {
     /// Connections that the next hop allows, as far as known.
     pub(in crate::queue) fn connections(&self) -> usize {
@@ -61,21 +50,10 @@ impl Pace {
 
     /// Until when no message may be sent; `None` if one may be sent now.
     pub(in crate::queue) fn wait(&mut self, now_ms: i64) -> Option<i64> {
+        let slowed = self.slowed.as_mut()?;
         // Bounded from now on, in case the clock was set back.
-        let bounded = |until_ms: &mut i64, wait_max_ms: i64| {
-            *until_ms = (*until_ms).min(now_ms.saturating_add(wait_max_ms));
-            (*until_ms > now_ms).then_some(*until_ms)
-        };
-        let pause = self.slowed.as_mut().and_then(|slowed| bounded(&mut slowed.paused_until_ms, PAUSE_MAX_MS));
-        let probe = self.blocked.as_mut().and_then(|blocked| bounded(&mut blocked.probe_at_ms, REFUSED_RETRY_MS));
-        pause.max(probe)
-    }
-
-    /// A message is about to be sent. While the destination is blocked, no other follows before the next probe.
-    pub(in crate::queue) fn message_begins(&mut self, now_ms: i64) {
-        if let Some(blocked) = &mut self.blocked {
-            blocked.probe_at_ms = now_ms.saturating_add(REFUSED_RETRY_MS);
-        }
+        slowed.paused_until_ms = slowed.paused_until_ms.min(now_ms.saturating_add(PAUSE_MAX_MS));
+        (slowed.paused_until_ms > now_ms).then_some(slowed.paused_until_ms)
     }
 
     /// The next hop refused a message that began at `began_ms`, when `active` were being sent, this one included: fewer
@@ -103,16 +81,8 @@ impl Pace {
         }
     }
 
-    /// Sends nothing but probes from now on. Returns false if that was the case already.
-    pub(in crate::queue) fn block(&mut self, refusal: Refusal, now_ms: i64) -> bool {
-        let probe_at_ms = now_ms.saturating_add(REFUSED_RETRY_MS);
-        let since_ms = self.blocked.as_ref().map_or(now_ms, |blocked| blocked.since_ms);
-        self.blocked.replace(Blocked { refusal, since_ms, probe_at_ms }).is_none()
-    }
-
-    /// The next hop accepted a message that began at `began_ms`, when `active` were being sent. Returns whether this
-    /// ends a block.
-    pub(in crate::queue) fn accepted(&mut self, active: usize, began_ms: i64, now_ms: i64) -> bool {
+    /// The next hop accepted a message that began at `began_ms`, when `active` were being sent.
+    pub(in crate::queue) fn accepted(&mut self, active: usize, began_ms: i64, now_ms: i64) {
         if let Some(slowed) = self.slowed.as_mut().filter(|slowed| began_ms >= slowed.at_ms) {
             slowed.has_accepted = true;
             if active >= slowed.limit {
@@ -127,39 +97,17 @@ impl Pace {
                 self.slowed = None;
             }
         }
-        // Messages that were under way when the block began say nothing about its end.
-        self.blocked.take_if(|blocked| began_ms > blocked.since_ms).is_some()
-    }
-
-    /// Allows a probe now, at the request of an administrator.
-    pub(in crate::queue) fn probe_now(&mut self, now_ms: i64) {
-        if let Some(blocked) = &mut self.blocked {
-            blocked.probe_at_ms = now_ms;
-        }
-    }
-
-    /// Whether only probes are sent.
-    pub(super) fn is_blocked(&self) -> bool {
-        self.blocked.is_some()
-    }
-
-    /// The refusal because of which only probes are sent.
-    pub(super) fn block_cause(&self) -> Option<&Refusal> {
-        self.blocked.as_ref().map(|blocked| &blocked.refusal)
     }
 
     /// Whether anything is known about the destination.
     pub(super) fn is_limited(&self) -> bool {
-        self.slowed.is_some() || self.blocked.is_some()
+        self.slowed.is_some()
     }
 
-    /// Why messages wait, and when the next one is sent, if that is known.
-    pub(in crate::queue) fn obstacle(&self, now_ms: i64) -> Option<(&Refusal, Option<i64>)> {
-        let blocked = self.blocked.as_ref().map(|blocked| (&blocked.refusal, Some(blocked.probe_at_ms)));
-        blocked.or_else(|| {
-            let is_new = |slowed: &&Slowed| now_ms.saturating_sub(slowed.at_ms) < EXPLAINS_MS.max(slowed.pause_ms);
-            self.slowed.as_ref().filter(is_new).map(|slowed| (&slowed.refusal, None))
-        })
+    /// Why messages wait.
+    pub(in crate::queue) fn obstacle(&self, now_ms: i64) -> Option<&Refusal> {
+        let is_new = |slowed: &&Slowed| now_ms.saturating_sub(slowed.at_ms) < EXPLAINS_MS.max(slowed.pause_ms);
+        self.slowed.as_ref().filter(is_new).map(|slowed| &slowed.refusal)
     }
 }
 
@@ -256,21 +204,5 @@ mod tests {
         assert_eq!(pace.wait(now_ms + 3), Some(now_ms + 1003), "it accepted a message since");
         assert_eq!(pace.wait(now_ms - 3_600_000), Some(now_ms - 3_600_000 + PAUSE_MAX_MS), "the clock was set back");
         assert_eq!(pace.wait(now_ms), None);
-    }
-
-    #[test]
-    fn a_used_quota_is_probed_every_quarter_of_an_hour() {
-        let (mut pace, now_ms) = (Pace::default(), 1_000_000);
-        assert!(pace.block(refusal(), now_ms) && !pace.block(refusal(), now_ms));
-        assert!(!pace.accepted(2, now_ms - 50, now_ms + 1), "it was under way before");
-        let probe_ms = now_ms + REFUSED_RETRY_MS;
-        assert_eq!((pace.wait(now_ms + 1), pace.wait(probe_ms)), (Some(probe_ms), None));
-        assert_eq!(pace.obstacle(now_ms).map(|(_, next)| next), Some(Some(probe_ms)));
-        pace.message_begins(probe_ms);
-        assert_eq!(pace.wait(probe_ms + 1), Some(probe_ms + REFUSED_RETRY_MS), "one message only");
-        pace.probe_now(probe_ms + 5);
-        assert_eq!(pace.wait(probe_ms + 5), None);
-        assert!(pace.accepted(1, probe_ms, probe_ms + 100));
-        assert_eq!((pace.wait(probe_ms + 100), pace.is_limited()), (None, false));
     }
 }

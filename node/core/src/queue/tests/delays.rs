@@ -67,10 +67,10 @@ async fn message_of_a_held_sender_is_reported_delayed() {
     let test = test.await;
     test.put("foreign@corp.example", &["first@x.example"], MESSAGE).await;
     check_until_reported(&test, &home, 1).await;
-    test.put("foreign@corp.example", &["second@x.example"], MESSAGE).await;
+    let second = test.put("foreign@corp.example", &["first@x.example"], MESSAGE).await;
     check_until_reported(&test, &home, 2).await;
     let text = String::from_utf8(home.taken()[1].data.clone()).unwrap();
-    assert!(text.contains("Action: delayed") && text.contains("second@x.example"), "{text}");
+    assert!(text.contains("Action: delayed") && text.contains(&second.to_string()), "{text}");
     assert_eq!(hop.received.load(Ordering::SeqCst), 1, "the second one was never tried");
     test.stop().await;
     scope.end();

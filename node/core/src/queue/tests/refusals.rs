@@ -12,6 +12,15 @@ fn separate(hop: &FakeNextHop) -> SendConnector {
     separate
 }
 
+/// Waits until so many messages were refused, and so many others are kept back.
+async fn settles(test: &TestQueue, refused: u64, kept_back: u64) {
+    let counts = || {
+        let index = test.queue.index();
+        [MessageState::Retry, MessageState::Ready, MessageState::Active].map(|state| index.count(state))
+    };
+    wait("the messages wait", || counts() == [refused, kept_back, 0]).await;
+}
+
 async fn listed(test: &TestQueue) -> Vec<QueuedMessage> {
     test.queue.list(&QueueFilter { all: true, ..QueueFilter::default() }, 1000).await.unwrap().messages
 }
@@ -49,8 +58,8 @@ async fn a_used_quota_fails_no_message() {
     let first = test.put("a@corp.example", &["first@x.example"], MESSAGE).await;
     wait("the first one is refused", || test.queue.index().count(MessageState::Retry) == 1).await;
     test.put_each("b@corp.example", (0..20).map(|index| format!("r{index}@x.example"))).await;
-    wait("the others wait", || test.queue.index().count(MessageState::Ready) == 20).await;
-    assert_eq!(hop.received.load(Ordering::SeqCst), 1, "a refused quota is not asked again at once");
+    settles(&test, 2, 19).await;
+    assert_eq!(hop.received.load(Ordering::SeqCst), 2, "one message shows that the other sender is refused too");
     let waiting = listed(&test).await;
     assert!(
         waiting.iter().all(|one| one.last_error.contains("the provider's daily quota is used up; ")),
@@ -107,8 +116,8 @@ async fn a_refused_sender_holds_only_its_own_messages() {
     test.put_each("right@corp.example", (0..20).map(|index| format!("r{index}@x.example"))).await;
     wait("the other sender's messages arrive", || hop.taken().len() == 20).await;
     wait("they leave the queue", || test.queue.len() == 21).await;
-    wait("the wrong sender's messages wait", || test.queue.index().count(MessageState::Ready) == 20).await;
-    assert_eq!(hop.received.load(Ordering::SeqCst), 21, "the provider would block the account");
+    settles(&test, 2, 19).await;
+    assert_eq!(hop.received.load(Ordering::SeqCst), 22, "the provider would block the account");
     let waiting = listed(&test).await;
     assert_eq!(waiting.len(), 21);
     assert!(
@@ -116,12 +125,12 @@ async fn a_refused_sender_holds_only_its_own_messages() {
         "{waiting:?}"
     );
 
-    // A changed route is tried at once, with a single message.
+    // A changed route is tried at once, as sparingly.
     one_by_one.comment = "corrected".to_owned();
     test.change_routes([one_by_one.clone()]);
-    wait("one is tried", || hop.received.load(Ordering::SeqCst) > 21).await;
-    wait("the others wait again", || test.queue.index().count(MessageState::Ready) == 20).await;
-    assert_eq!(hop.received.load(Ordering::SeqCst), 22);
+    wait("two are tried", || hop.received.load(Ordering::SeqCst) >= 24).await;
+    settles(&test, 2, 19).await;
+    assert_eq!(hop.received.load(Ordering::SeqCst), 24);
 
     // With a sender that the account may use, they leave.
     one_by_one.rewrite_from = Some("right@corp.example".parse().unwrap());
@@ -145,13 +154,13 @@ async fn a_refused_author_of_the_route_holds_all_after_two_senders() {
     let first = test.put("a@corp.example", &["first@x.example"], MESSAGE).await;
     wait("the first sender is refused", || refused() == 1).await;
     test.put_each("a@corp.example", (0..5).map(|index| format!("a{index}@x.example"))).await;
-    wait("its messages wait", || test.queue.index().count(MessageState::Ready) == 5).await;
+    settles(&test, 2, 4).await;
     // It may be something in that message: another sender is tried.
     let second = test.put("b@corp.example", &["second@x.example"], MESSAGE).await;
-    wait("the second sender is refused", || refused() == 2).await;
+    wait("the second sender is refused", || refused() == 3).await;
     test.put_each("c@corp.example", (0..5).map(|index| format!("c{index}@x.example"))).await;
-    wait("all wait", || test.queue.index().count(MessageState::Ready) == 10).await;
-    assert_eq!(hop.received.load(Ordering::SeqCst), 2, "the provider would block the account");
+    settles(&test, 3, 9).await;
+    assert_eq!(hop.received.load(Ordering::SeqCst), 3, "the provider would block the account");
 
     hop.replies.lock().unwrap().after_dot = "250 2.0.0 taken";
     assert_eq!(test.queue.retry(&[first, second], Run::Real), [first, second]);
@@ -237,12 +246,14 @@ async fn the_named_message_is_the_probe() {
     for after_dot in ["550 Daily user sending limit exceeded", "554 5.2.252 SendAsDenied"] {
         let (dir, scope) = (tempfile::tempdir().unwrap(), Scope::new());
         let hop = FakeNextHop::start(&scope, FakeReplies { after_dot, ..FakeReplies::default() }).await;
-        let test = TestQueue::start(dir.path(), vec![separate(&hop)], outbound(None)).await;
+        let one_by_one = SendConnector { max_connections: 1, ..separate(&hop) };
+        let test = TestQueue::start(dir.path(), vec![one_by_one], outbound(None)).await;
         test.put("a@corp.example", &["first@x.example"], MESSAGE).await;
         wait("it is refused", || test.queue.index().count(MessageState::Retry) == 1).await;
         test.put_each("a@corp.example", (0..5).map(|index| format!("r{index}@x.example"))).await;
+        settles(&test, 2, 4).await;
         let named = test.put("a@corp.example", &["named@x.example"], MESSAGE).await;
-        wait("the others wait", || test.queue.index().count(MessageState::Ready) == 6).await;
+        settles(&test, 2, 5).await;
         hop.replies.lock().unwrap().after_dot = "250 2.0.0 taken";
         test.queue.retry(&[named], Run::Real);
         wait("a probe arrives", || !hop.taken().is_empty()).await;

@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
-use posthouse_smtp::mail::{Domain, ReversePath};
+use posthouse_smtp::mail::{Domain, ForwardPath, ReversePath};
 use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::record::{MessageRecord, Recipient, Redirect};
 use crate::spool::MessageId;
@@ -73,6 +74,27 @@ pub struct PendingDomain {
     pub unreached: bool,
     /// Whether a delay notice is still to be sent if one of them waits for long.
     pub delay_notice_pending: bool,
+    pub recipients: RecipientsDigest,
+}
+
+/// Tells most sets of recipients apart. Two bytes, because the queue has one for each domain of each message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct RecipientsDigest(u16);
+
+impl RecipientsDigest {
+    #[must_use]
+    pub fn of(recipient: &ForwardPath) -> Self {
+        let name = recipient.mailbox().map_or("", |mailbox| mailbox.local_part());
+        let hash = xxh3_64(name.as_bytes()) ^ xxh3_64(recipient.filed_under().as_str().as_bytes()).rotate_left(16);
+        let [low, high, ..] = hash.to_le_bytes();
+        Self(u16::from_le_bytes([low, high]))
+    }
+
+    /// The digest of both sets, in any order.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        Self(self.0.wrapping_add(other.0))
+    }
 }
 
 impl Arrival {
@@ -85,14 +107,20 @@ impl Arrival {
             let domain = recipient.path.domain();
             let (due_ms, unreached) = (recipient.next_attempt_ms, recipient.unreached);
             let delay_notice_pending = record.delay_notice_pending(recipient);
+            let recipients = RecipientsDigest::of(&recipient.path);
             match domains.last_mut().filter(|known| known.domain.as_ref() == domain) {
                 Some(known) => {
                     (known.due_ms, known.unreached) = (due_ms.min(known.due_ms), unreached && known.unreached);
                     known.delay_notice_pending |= delay_notice_pending;
+                    known.recipients = known.recipients.and(recipients);
                 }
-                None => {
-                    domains.push(PendingDomain { domain: domain.cloned(), due_ms, unreached, delay_notice_pending })
-                }
+                None => domains.push(PendingDomain {
+                    domain: domain.cloned(),
+                    due_ms,
+                    unreached,
+                    delay_notice_pending,
+                    recipients,
+                }),
             }
         }
         Self {

@@ -473,14 +473,13 @@ async fn a_repair_repeats_no_delivery() {
     assert_eq!((repaired.messages, repaired.damaged.len(), repaired.lost.len()), (2, 0, 0), "{repaired:?}");
 
     let (spool, _) = open(&now).await;
-    let told = spool.take_arrivals().await.unwrap().into_iter().map(|arrival| (arrival.id, arrival.domains));
-    let due = |name: &str| {
-        vec![PendingDomain {
-            domain: Domain::parse(name).ok(),
-            due_ms: 0,
-            unreached: false,
-            delay_notice_pending: true,
-        }]
-    };
+    let told = spool.take_arrivals().await.unwrap().into_iter().map(|arrival| {
+        let domains = arrival.domains.into_iter();
+        (
+            arrival.id,
+            Vec::from_iter(domains.map(|one| (one.domain, one.due_ms, one.unreached, one.delay_notice_pending))),
+        )
+    });
+    let due = |name: &str| vec![(Domain::parse(name).ok(), 0, false, true)];
     assert_eq!(told.collect::<Vec<_>>(), [(half, due("y.example")), (waits, due("x.example"))]);
 }

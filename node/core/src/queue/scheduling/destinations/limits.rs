@@ -1,18 +1,13 @@
 //! Limits beside those that a route has for each node: what the next hop's replies allow, and the route's totals for
 //! the whole cluster.
 
-use std::collections::VecDeque;
-use std::net::IpAddr;
-
-use posthouse_outbound::ReplyClass;
 use posthouse_policy::limits::RouteDemand;
 use posthouse_policy::route::SendConnector;
-use posthouse_smtp::mail::ReversePath;
 use posthouse_smtp::smtp::client::FailedAttempt;
-use posthouse_storage::spool::MessageId;
 
 use super::{Destination, DestinationId, Destinations};
 use crate::queue::ShareTotals;
+use crate::queue::scheduling::failure_watch::MailScope;
 use crate::queue::scheduling::refusal::Refusal;
 
 /// How often the nodes learn of one another's needs.
@@ -26,100 +21,17 @@ pub(in crate::queue) struct Began {
 }
 
 impl Destinations {
-    /// Applies a refusal that is not about the message itself. Returns whether it begins something that an
-    /// administrator should know.
-    pub(in crate::queue) fn note_refusal(
-        &mut self,
-        id: DestinationId,
-        (sender, message): (&ReversePath, MessageId),
-        refusal: Refusal,
-        began: Began,
-        now_ms: i64,
-    ) -> bool {
-        let Some(destination) = self.get_mut(id) else { return false };
-        match refusal.meaning().class {
-            ReplyClass::SlowDown => {
-                destination.pace.slow_down(refusal, began.active, began.at_ms, now_ms);
-                false
-            }
-            ReplyClass::Repeated => false,
-            ReplyClass::Quota | ReplyClass::Account => destination.pace.block(refusal, now_ms),
-            ReplyClass::Sender => {
-                let is_new = destination.held.hold(sender, message, refusal.clone(), now_ms);
-                if !destination.is_refused_as_a_whole(sender) {
-                    self.holding.insert(id);
-                    return is_new;
-                }
-                let held = std::mem::take(&mut destination.held);
-                let is_news = destination.pace.block(refusal, now_ms);
-                self.holding.remove(&id);
-                held.into_messages().for_each(|(source, message)| self.push(id, source, message));
-                is_news
-            }
-        }
-    }
-
-    /// The next hop accepted a message, or refused it for a reason of its own. Messages that waited for that are ready
-    /// again. Returns whether there may be some.
-    pub(in crate::queue) fn note_accepted(
-        &mut self,
-        id: DestinationId,
-        sender: &ReversePath,
-        began: Began,
-        now_ms: i64,
-    ) -> bool {
-        let Some(destination) = self.get_mut(id).filter(|destination| destination.is_limited()) else { return false };
-        let was_blocked = destination.pace.accepted(began.active, began.at_ms, now_ms);
-        let released: VecDeque<(IpAddr, MessageId)> = destination.held.accepted(sender, began.at_ms);
-        if destination.held.is_empty() {
-            self.holding.remove(&id);
-        }
-        let has_released = !released.is_empty();
-        released.into_iter().for_each(|(source, message)| self.push(id, source, message));
-        was_blocked || has_released
-    }
-
-    /// Keeps a message back if the next hop refuses its sender.
-    pub(in crate::queue) fn keep_back(
-        &mut self,
-        id: DestinationId,
-        sender: &ReversePath,
-        message: (IpAddr, MessageId),
-        now_ms: i64,
-    ) -> bool {
-        let probe_ms = self.get_mut(id).and_then(|destination| destination.held.keep_back(sender, message, now_ms));
-        probe_ms.inspect(|probe_ms| self.throttle_until(*probe_ms)).is_some()
-    }
-
-    /// Whether a message is ready for any destination, or waits there because its sender is held.
-    pub(in crate::queue) fn has_ready(&self) -> bool {
-        self.waiting() > 0 || !self.holding.is_empty()
-    }
-
-    /// Queues the probes of held senders that are due.
-    pub(in crate::queue) fn queue_probes(&mut self, now_ms: i64) {
-        for id in self.holding.clone() {
-            let Some(destination) = self.get_mut(id) else { continue };
-            let probes = destination.held.take_probes(now_ms);
-            let next_ms = destination.held.next_probe_ms();
-            probes.into_iter().for_each(|(source, message)| self.push(id, source, message));
-            if let Some(next_ms) = next_ms {
-                self.throttle_until(next_ms.max(now_ms.saturating_add(1)));
-            }
-        }
-    }
-
-    /// Lets the destination try this message now, whatever it refused before.
-    pub(in crate::queue) fn probe_now(
-        &mut self,
-        id: DestinationId,
-        (sender, message): (&ReversePath, MessageId),
-        now_ms: i64,
-    ) {
+    /// The next hop asked for fewer connections or messages at a time.
+    pub(in crate::queue) fn slow_down(&mut self, id: DestinationId, refusal: Refusal, began: Began, now_ms: i64) {
         if let Some(destination) = self.get_mut(id) {
-            destination.pace.probe_now(now_ms);
-            destination.held.probe_now(sender, message, now_ms);
-            destination.requested = Some(message).filter(|_| destination.pace.is_blocked());
+            destination.pace.slow_down(refusal, began.active, began.at_ms, now_ms);
+        }
+    }
+
+    /// The next hop accepted a message, or refused it for a reason of its own.
+    pub(in crate::queue) fn keep_pace(&mut self, id: DestinationId, began: Began, now_ms: i64) {
+        if let Some(destination) = self.get_mut(id) {
+            destination.pace.accepted(began.active, began.at_ms, now_ms);
         }
     }
 
@@ -185,26 +97,15 @@ impl Destination {
         self.route.as_deref().is_some_and(has_totals)
     }
 
-    /// Whether the refusal of `sender` concerns all messages. With `rewrite_from` the next hop gets them all from the
-    /// same sender, except reports. The first refusal may still be about something in a message.
-    fn is_refused_as_a_whole(&self, sender: &ReversePath) -> bool {
-        let is_rewritten = self.route.as_deref().is_some_and(|route| route.rewrite_from.is_some());
-        is_rewritten && *sender != ReversePath::Null && (self.pace.is_blocked() || self.held.are_several())
-    }
-
     /// Whether the next hop has refused something that was not about a message.
-    pub(super) fn is_limited(&self) -> bool {
-        self.pace.is_limited() || !self.held.is_empty() || self.watch.is_active()
+    pub(in crate::queue) fn is_limited(&self) -> bool {
+        self.pace.is_limited() || self.watch.is_active()
     }
 
-    /// Why messages of `sender` wait, and when the next one is sent, if that is known.
-    pub(in crate::queue) fn obstacle(&self, sender: &ReversePath, now_ms: i64) -> Option<(&Refusal, Option<i64>)> {
-        self.held.obstacle(sender).or_else(|| self.pace.obstacle(now_ms))
-    }
-
-    /// Whether the next hop refuses the messages of this sender.
-    pub(in crate::queue) fn refuses(&self, sender: &ReversePath) -> bool {
-        self.held.obstacle(sender).is_some()
+    /// Why a message waits, and when mail like it is sent next, if that is known.
+    pub(in crate::queue) fn obstacle(&self, mail: &MailScope, now_ms: i64) -> Option<(&Refusal, Option<i64>)> {
+        let kept_back = self.watch.sparing.obstacle(mail).map(|(refusal, next_ms)| (refusal, Some(next_ms)));
+        kept_back.or_else(|| self.pace.obstacle(now_ms).map(|refusal| (refusal, None)))
     }
 
     /// Whether all ready messages wait for a refusal of the next hop, or for the total of a day.

@@ -19,7 +19,6 @@ pub(in crate::queue) use trouble::RouteBlock;
 
 use super::failure_watch::FailureWatch;
 use super::fair_queue::FairQueue;
-use super::held_senders::HeldSenders;
 use super::pace::Pace;
 use crate::queue::attempt::idle_connections::is_same_route;
 
@@ -79,11 +78,7 @@ pub(in crate::queue) struct Destination {
     refused_since_ms: Option<i64>,
     /// What the next hop's replies allow.
     pace: Pace,
-    /// The message that an administrator has named as the next probe.
-    requested: Option<MessageId>,
     watch: FailureWatch,
-    /// Messages of senders that the next hop refuses.
-    held: HeldSenders,
     /// What this node may use of the route's totals for the whole cluster.
     share: RouteShare,
     /// Messages sent since the share was determined.
@@ -107,7 +102,7 @@ pub(in crate::queue) struct Destinations {
     active: usize,
     /// Those of them on routes by MX.
     active_by_mx: usize,
-    /// Destinations that hold senders.
+    /// Destinations where messages may be kept back without an attempt.
     holding: BTreeSet<DestinationId>,
     /// Destinations where refused messages may wait for a probe.
     probing: BTreeSet<DestinationId>,
@@ -130,9 +125,9 @@ impl Destinations {
             destination.route = route;
             if has_changed && destination.is_limited() {
                 // An administrator may have corrected what the next hop refused.
-                (destination.pace, destination.watch) = Default::default();
-                let held = std::mem::take(&mut destination.held);
-                held.into_messages().for_each(|(source, message)| self.push(known, source, message));
+                destination.pace = Pace::default();
+                let watch = std::mem::take(&mut destination.watch);
+                watch.sparing.into_messages().for_each(|(source, message)| self.push(known, source, message));
             }
             return known;
         }
@@ -153,9 +148,7 @@ impl Destinations {
             connection_limit_until_ms: 0,
             refused_since_ms: None,
             pace: Pace::default(),
-            requested: None,
             watch: FailureWatch::default(),
-            held: HeldSenders::default(),
             share: RouteShare::default(),
             sent: 0,
             recipients: 0,
@@ -210,18 +203,13 @@ impl Destinations {
             return None;
         }
         destination.follows_until_ms = None;
-        if destination.pace.is_blocked() {
-            // The messages of one client may be what is refused.
-            destination.ready.prefer_another_source();
-        }
-        destination.requested.take().or_else(|| destination.ready.pop())
+        destination.ready.pop()
     }
 
     /// Counts a message that is about to be sent. Without a rate limit nothing is counted: a limit that is set later
     /// must not begin with a debt.
-    pub(in crate::queue) fn message_begins(&mut self, id: DestinationId, now_ms: i64) {
+    pub(in crate::queue) fn message_begins(&mut self, id: DestinationId) {
         let Some(destination) = self.get_mut(id) else { return };
-        destination.pace.message_begins(now_ms);
         if destination.has_rate() {
             destination.tokens -= 1.0;
         }
@@ -378,7 +366,7 @@ impl Destinations {
     pub(in crate::queue) fn clear_queues(&mut self) {
         for destination in &mut self.all {
             destination.ready.clear();
-            destination.held.clear_messages();
+            destination.watch.sparing.clear_messages();
         }
     }
 
@@ -397,7 +385,6 @@ impl Destinations {
             && !destination.in_turn
             && destination.ready.is_empty()
             && destination.unreached.is_empty()
-            && !destination.held.has_messages()
             && !destination.watch.holds_any()
             && !self.sharing.contains(&id);
         let remembers = destination.has_rate() || destination.refused_since_ms.is_some() || destination.is_limited();

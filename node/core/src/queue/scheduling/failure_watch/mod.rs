@@ -1,37 +1,43 @@
-//! Finds a block that no table knows by its pattern: a smart host gives the same permanent reply, which is not about a
-//! recipient, to several messages in a row. Pure.
+//! Decides what the refusals of a smart host mean for the refused messages, and for others. Pure.
 //!
-//! No reply tells a block from a series of bad messages. So only messages that were refused themselves wait, and every
-//! other message is sent as usual. The waiting messages take turns as probes. An accepted probe sends two more, so they
-//! all leave within moments after a block, and a limit that has room for a few messages gets only a few.
+//! No reply tells a block from a series of bad messages, so what the smart host does with other mail decides:
+//!
+//! - [`series`]: the first messages with one refusal fail, and further messages wait.
+//! - [`waiting`]: a waiting message fails if it is refused again after mail of its kind was accepted.
+//! - [`sparing`]: where the provider counts refusals, mail like the refused mail waits without an attempt.
+//!
+//! Codes and words ([`replies`]) only shorten the way: a missing user fails at once, and a limit waits at once.
 
 mod replies;
-mod run;
 mod scope;
+mod series;
+mod sparing;
 #[cfg(test)]
 mod tests;
+mod waiting;
+
+use std::cmp::Reverse;
 
 use posthouse_outbound::{ReplyClass, ReplyMeaning};
 use posthouse_smtp::mail::{HopName, Reply};
 use posthouse_smtp::smtp::client::REFUSES_SEVERAL;
 use posthouse_storage::spool::MessageId;
 pub(in crate::queue) use replies::{is_sending_limit, may_be_block};
-pub(in crate::queue) use run::PROBE_MS;
-use run::Run;
 pub(in crate::queue) use scope::MailScope;
+use series::AllSeries;
+use sparing::Sparing;
+pub(in crate::queue) use sparing::{KeptBack, REFUSED_RETRY_MS};
+pub(in crate::queue) use waiting::PROBE_MS;
+use waiting::{LastRefusal, Waiting};
 
-/// What the pattern means.
+/// What a refusal means that is in no table, if its message waits.
 pub(in crate::queue) const REPEATED: ReplyMeaning =
     ReplyMeaning { class: ReplyClass::Repeated, reason: REFUSES_SEVERAL };
 /// Time after which a waiting message is tried although it has been no probe.
 pub(in crate::queue) const REPEATED_RETRY_MS: i64 = 3_600_000;
 
-/// Messages in a row that make a block. The messages before the last one fail, and are kept.
-const IN_A_ROW: usize = 3;
-/// Different refusals that are told apart on one route.
-const RUNS_MAX: usize = 16;
-/// How long a refusal without a waiting message is remembered.
-const REMEMBERED_MS: i64 = 3_600_000;
+/// Kinds of waiting mail that `status` gets from one route. It gets the other kinds as one.
+const NAMED_MAX: usize = 16;
 
 /// A message that a smart host has answered.
 pub(in crate::queue) struct Answered<'a> {
@@ -42,13 +48,15 @@ pub(in crate::queue) struct Answered<'a> {
     pub(in crate::queue) began_ms: i64,
 }
 
-/// The permanent refusal of a whole message.
+/// A refusal that could as well have met other messages.
 pub(in crate::queue) struct Refused<'a> {
     pub(in crate::queue) reply: &'a Reply,
+    /// What the provider means by it, if that is known.
+    pub(in crate::queue) reason: Option<&'static str>,
     /// The reply names a sending limit.
     pub(in crate::queue) is_limit: bool,
-    /// The first recipient, if the reply came to `RCPT`.
-    pub(in crate::queue) recipient: Option<String>,
+    /// The reply came to `RCPT`.
+    pub(in crate::queue) is_about_recipient: bool,
     /// The message has waited for a block before, perhaps on another node.
     pub(in crate::queue) has_waited: bool,
     /// Its client may relay, or it is our own report. A stranger must not be able to raise an alert.
@@ -69,130 +77,134 @@ pub(in crate::queue) struct RefusedMail {
 /// What the replies of the smart hosts of one route show.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct FailureWatch {
-    runs: Vec<Run>,
-    /// The last refusal that turned out to be about its message, and when a message was last accepted.
+    series: AllSeries,
+    waiting: Waiting,
+    pub(in crate::queue) sparing: Sparing,
+    /// The last refusal that turned out to be about its message.
     words_about_content: String,
+    /// When the last accepted message began.
     accepted_ms: i64,
     /// The last refusal: by which next hop, and the reply.
     last: Option<(String, String)>,
 }
 
 impl FailureWatch {
-    /// Returns whether the refusal may belong to a block, so that its message waits.
-    pub(in crate::queue) fn is_block(&mut self, message: &Answered<'_>, refused: Refused<'_>, now_ms: i64) -> bool {
-        let (words, scope) = (replies::words(refused.reply), &message.scope);
-        for run in &mut self.runs {
-            let Some(refused_ms) = run.release(message.id) else { continue };
-            if !refused.is_limit
-                && run.accepted_ms.is_some_and(|at_ms| (refused_ms..=message.began_ms).contains(&at_ms))
-            {
-                run.probes += 1;
-                self.words_about_content = words;
-                return false;
-            }
-            // Another refusal says nothing about the block. The time keeps changing words from causing a flood.
-            run.probes += usize::from(run.words != words && now_ms.saturating_sub(refused_ms) >= PROBE_MS);
-        }
-        // Where other mail is accepted, old refusals are no sign of a block.
-        self.runs.retain(|run| {
-            run.waiting() > 0 || run.other_accepted.is_none() || now_ms.saturating_sub(run.refused_ms) < REMEMBERED_MS
-        });
-        let may_cover = |run: &Run| {
-            run.next_hop == message.next_hop
-                && run.other_accepted.as_ref().is_none_or(|other| !run.scope.with(scope).contains(other))
-        };
-        // While a block lasts, other words belong to it too.
-        let is_blocked = self.runs.iter().any(|run| may_cover(run) && run.waiting() > 0 && run.in_a_row >= IN_A_ROW);
-        let waits = is_blocked || refused.is_limit || refused.has_waited;
-        if !waits && !refused.is_trusted {
+    /// Takes a refusal. Returns whether its message waits; otherwise it fails.
+    pub(in crate::queue) fn refused(&mut self, message: &Answered<'_>, refused: &Refused<'_>, now_ms: i64) -> bool {
+        let words = replies::words(refused.reply);
+        let never_fails = refused.is_limit || refused.reason.is_some();
+        if !never_fails && self.waiting.is_passed_over(message) {
+            self.waiting.end(message.id, 1);
+            self.words_about_content = words;
             return false;
         }
-        let found = self.runs.iter().position(|run| may_cover(run) && run.words == words);
-        let place = found.unwrap_or_else(|| self.add_run(message, words));
-        let run = &mut self.runs[place];
-        if run.in_a_row == 0 {
-            (run.since_ms, run.only_recipient) = (now_ms, refused.recipient.clone());
+
+        if self.waiting.is_empty() {
+            self.series.forget_blocks();
         }
-        run.only_recipient.take_if(|only| refused.recipient.as_ref() != Some(only));
-        (run.scope, run.in_a_row) = (run.scope.with(scope), run.in_a_row + 1);
-        (run.reply, run.refused_ms) = (refused.reply.reason(), now_ms);
-        let waits = waits || (run.in_a_row >= IN_A_ROW && run.only_recipient.is_none());
-        if waits {
-            if run.waiting() == 0 && !refused.has_waited {
-                tracing::warn!(
-                    next_hop = message.next_hop,
-                    reply = run.reply,
-                    "smart host refuses messages, they wait"
-                );
+        let is_probe = self.waiting.holds(message.id);
+        if !is_probe && refused.is_trusted && refused.reason.is_none() {
+            let begins_block = self.series.count(message, &words, refused.is_about_recipient, now_ms);
+            if begins_block && !refused.has_waited {
+                let (next_hop, reply) = (message.next_hop, refused.reply.reason());
+                tracing::warn!(next_hop, reply, "smart host refuses messages, they wait");
             }
-            run.hold(message.id, now_ms);
+        }
+
+        let has_waited = is_probe || refused.has_waited;
+        let waits = never_fails || has_waited || self.series.is_blocked(message) || self.waiting.has_like(message);
+        if waits {
+            let reply = match refused.reason {
+                Some(reason) => format!("{} ({reason})", refused.reply.reason()),
+                None => refused.reply.reason(),
+            };
+            self.waiting.hold(message, LastRefusal { words, reply, is_counted: refused.reason.is_some() }, now_ms);
         }
         waits
     }
 
-    /// Returns the place of the new run, or of the last run if there is no room.
-    fn add_run(&mut self, message: &Answered<'_>, words: String) -> usize {
-        if self.runs.len() == RUNS_MAX {
-            self.runs.retain(|run| run.waiting() > 0);
+    /// A smart host has accepted a message for its recipients in one domain.
+    pub(in crate::queue) fn accepted(&mut self, message: &Answered<'_>) {
+        self.waiting.accepted(message);
+        let ends_block = self.series.accepted(message);
+        self.answered(message);
+        if ends_block && !self.waiting.holds(message.id) {
+            self.waiting.add_probes(None, 1);
         }
-        if self.runs.len() < RUNS_MAX {
-            let mut run = Run::default();
-            (run.next_hop, run.words, run.scope) = (message.next_hop.to_owned(), words, message.scope.clone());
-            self.runs.push(run);
-        }
-        self.runs.len() - 1
+        self.accepted_ms = self.accepted_ms.max(message.began_ms);
     }
 
-    /// A smart host has accepted a message.
-    pub(in crate::queue) fn delivered(&mut self, message: &Answered<'_>) {
-        for run in &mut self.runs {
-            if run.release(message.id).is_some() {
-                (run.in_a_row, run.accepted_ms, run.probes) = (0, None, run.probes + 2);
-            } else if run.next_hop != message.next_hop || (run.waiting() > 0 && message.began_ms < run.since_ms) {
-                // A message that was under way when the block began says nothing about its end.
-            } else if run.scope.contains(&message.scope) {
-                (run.in_a_row, run.accepted_ms, run.probes) = (0, Some(message.began_ms), run.probes + 1);
-            } else {
-                run.other_accepted = Some(message.scope.clone());
-            }
+    /// A smart host has accepted a message, or refused it for a reason of its own.
+    pub(in crate::queue) fn answered(&mut self, message: &Answered<'_>) {
+        if self.sparing.answered(&message.scope, message.began_ms) {
+            self.waiting.add_probes(None, 1);
         }
-        self.runs.retain(|run| run.in_a_row + run.waiting() > 0);
-        self.accepted_ms = message.began_ms;
     }
 
-    /// A message has left the route. If it has waited, it may have been the probe, so another probe follows.
+    /// A smart host has accepted a message, and none of its recipients is refused for now.
+    pub(in crate::queue) fn delivered(&mut self, id: MessageId) {
+        self.waiting.end(id, 2);
+    }
+
+    /// A message has left the route.
     pub(in crate::queue) fn forget(&mut self, id: MessageId) {
-        for run in &mut self.runs {
-            run.probes = run.probes.max(usize::from(run.release(id).is_some()));
-        }
+        self.waiting.forget(id);
     }
 
     pub(in crate::queue) fn holds(&self, id: MessageId) -> bool {
-        self.runs.iter().any(|run| run.holds(id))
+        self.waiting.holds(id)
     }
 
     pub(in crate::queue) fn holds_any(&self) -> bool {
-        self.runs.iter().any(|run| run.waiting() > 0)
+        !self.waiting.is_empty() || self.sparing.messages() > 0
+    }
+
+    /// Keeps a message back if it is like mail that was refused, and returns when such mail is tried next.
+    pub(in crate::queue) fn keep_back(&mut self, message: KeptBack, mail: &MailScope, now_ms: i64) -> Option<i64> {
+        self.sparing.keep_back(message, mail, self.waiting.holds(message.1), now_ms)
     }
 
     /// Passes the probes that are due to `retry`, which returns whether it can send the message. Returns when the next
     /// probe is due.
     pub(in crate::queue) fn probe(&mut self, now_ms: i64, retry: &mut impl FnMut(MessageId) -> bool) -> Option<i64> {
-        self.runs.iter_mut().filter_map(|run| run.probe(now_ms, retry)).min()
+        // The clock may have been set back.
+        self.accepted_ms = self.accepted_ms.min(now_ms);
+        self.waiting.probe(now_ms, retry)
     }
 
-    /// The messages that wait, by refusal.
-    pub(in crate::queue) fn refused(&self, now_ms: i64) -> Vec<RefusedMail> {
+    /// The messages that wait: as one where no mail was accepted since their refusal, and else by their kind.
+    pub(in crate::queue) fn refused_mail(&self, now_ms: i64) -> Vec<RefusedMail> {
         let flows = now_ms.saturating_sub(self.accepted_ms) < PROBE_MS;
-        let described = |run: &Run| RefusedMail {
-            next_hop: run.next_hop.clone(),
-            reply: run.reply.clone(),
-            scope: run.scope.clone(),
-            messages: run.waiting() as u64,
-            may_be_block: run.other_accepted.is_none()
-                && !(flows && (run.scope.client.is_some() || run.words == self.words_about_content)),
-        };
-        self.runs.iter().filter(|run| run.waiting() > 0 && run.in_a_row > 0).map(described).collect()
+        let mut blocks: Vec<RefusedMail> = Vec::new();
+        let mut others = Vec::new();
+        for (kind, group) in self.waiting.groups() {
+            let Some(since_ms) = group.refused_since_ms else { continue };
+            let is_about_content = flows && group.last.words == self.words_about_content;
+            let one = RefusedMail {
+                next_hop: group.next_hop.clone(),
+                reply: group.last.reply.clone(),
+                scope: kind.clone(),
+                messages: group.len() as u64,
+                may_be_block: self.accepted_ms <= since_ms && !is_about_content,
+            };
+            match blocks.iter_mut().find(|block| block.next_hop == one.next_hop) {
+                _ if !one.may_be_block => others.push(one),
+                Some(block) => block.add(&one),
+                None => blocks.push(one),
+            }
+        }
+        for block in &mut blocks {
+            // One client with bad mail must not raise an alert between the messages of other clients.
+            block.may_be_block = !(flows && block.scope.client.is_some());
+        }
+
+        others.sort_by_key(|one| Reverse(one.messages));
+        let unnamed = others.split_off(others.len().min(NAMED_MAX));
+        let unnamed = unnamed.into_iter().reduce(|mut sum, one| {
+            sum.add(&one);
+            sum
+        });
+        blocks.into_iter().chain(others).chain(unnamed).collect()
     }
 
     /// Remembers a refusal for `status`.
@@ -207,6 +219,16 @@ impl FailureWatch {
 
     /// Whether there is anything to remember.
     pub(in crate::queue) fn is_active(&self) -> bool {
-        !self.runs.is_empty() || !self.words_about_content.is_empty()
+        !(self.series.is_empty()
+            && self.waiting.is_empty()
+            && self.sparing.is_empty()
+            && self.words_about_content.is_empty())
+    }
+}
+
+impl RefusedMail {
+    fn add(&mut self, other: &Self) {
+        self.scope = self.scope.with(&other.scope);
+        self.messages += other.messages;
     }
 }

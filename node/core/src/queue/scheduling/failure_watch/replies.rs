@@ -9,23 +9,52 @@ const WORDS_COMPARED: usize = 6;
 /// Whether an outcome is a permanent refusal that could as well have met any other message.
 pub(in crate::queue) fn may_be_block(outcome: &Outcome) -> bool {
     let Outcome::Failed { reply, is_about_recipient: came_to_rcpt } = outcome else { return false };
-    reply.is_received
-        && match reply.enhanced.map(|code| (code.subject, code.detail)) {
-            // RFC 3463: a recipient's address or mailbox, or the size or the content of this message.
-            Some((1, 1..=6) | (2, 1..=4) | (3, 4) | (6, _)) => false,
-            None if reply.code.0 == 552 => false,
-            _ if !came_to_rcpt => true,
-            // Many servers wait for RCPT before they refuse a client or a sender: Postfix's smtpd_delay_reject.
-            Some((1, 7 | 8) | (3 | 7, _)) => true,
-            Some((0 | 5, _)) | None => {
-                let of_recipient =
-                    ["unknown", "no such", "exist", "not found", "invalid", "mailbox", "recipient", "address"];
-                reply.code.0 == 554
-                    || has_any(reply, &["relay", "denied", "block", "banned", "suspend", "spam"])
-                    || !has_any(reply, &of_recipient)
-            }
-            Some(_) => false,
-        }
+    let is_about_message = || names_size(reply) || names_missing_user(reply) || has_own_code(reply, *came_to_rcpt);
+    reply.is_received && (is_sending_limit(outcome) || !is_about_message())
+}
+
+/// Whether the code of a reply is about this very recipient or message (RFC 3463), and no word contradicts it.
+fn has_own_code(reply: &Reply, came_to_rcpt: bool) -> bool {
+    let is_own = match reply.enhanced.map(|code| (code.subject, code.detail)) {
+        // To `MAIL` or the data, the address or the mailbox may be the sender's.
+        Some((1, 1..=6 | 10) | (2, 1..=4)) => came_to_rcpt,
+        Some((3, 4) | (6, _)) => true,
+        _ => false,
+    };
+    is_own && !has_any(reply, &["limit", "too many", "too much", "sender", "suspend", "block"])
+}
+
+fn names_size(reply: &Reply) -> bool {
+    has_any(reply, &["size", "too large", "too big", "too long"])
+}
+
+/// Whether the words say that the recipient does not exist, is disabled, or has no room.
+fn names_missing_user(reply: &Reply) -> bool {
+    // Postfix begins each refusal of `RCPT` so, whatever the cause.
+    let text = plain_text(reply).replace("recipient address rejected", "");
+    let has = |phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
+    has(&["user", "recipient", "mailbox", "address"])
+        && has(&[
+            "unknown",
+            "not known",
+            "no such",
+            "no mailbox",
+            "not exist",
+            "n't exist",
+            "not found",
+            "not our",
+            "not in ",
+            "no longer",
+            "invalid",
+            "not a valid",
+            "unrouteable",
+            "unavailable",
+            "disabled",
+            "deactivated",
+            "inactive",
+            "full",
+        ])
+        && !has(&["sender", "from address", "client", "your ", "auth", "login", "password", "ip address", "helo"])
 }
 
 /// Whether a reply says that the account or the sender has sent too much.
@@ -56,11 +85,15 @@ pub(in crate::queue) fn is_sending_limit(outcome: &Outcome) -> bool {
         )
 }
 
-/// Addresses and links are left out, because they can have any word.
 fn has_any(reply: &Reply, phrases: &[&str]) -> bool {
-    let text = reply.text().to_ascii_lowercase();
-    let text = text.split_whitespace().filter(|word| !word.contains(['@', '/'])).collect::<Vec<_>>().join(" ");
+    let text = plain_text(reply);
     phrases.iter().any(|phrase| text.contains(phrase))
+}
+
+/// The text in lower case. Addresses and links are left out, because they can have any word.
+fn plain_text(reply: &Reply) -> String {
+    let text = reply.text().to_ascii_lowercase();
+    text.split_whitespace().filter(|word| !word.contains(['@', '/'])).collect::<Vec<_>>().join(" ")
 }
 
 /// A reply without what differs from one message to the next: addresses, ids and times.

@@ -3,26 +3,75 @@
 use std::net::IpAddr;
 
 use posthouse_smtp::mail::{Domain, ReversePath};
+use posthouse_storage::spool::RecipientsDigest;
 
-/// The client, sender and recipient domain of one or more messages; `None` where they differ.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The client, sender and recipients of one or more messages; `None` where they differ.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::queue) struct MailScope {
     pub(in crate::queue) client: Option<IpAddr>,
     pub(in crate::queue) sender: Option<ReversePath>,
     pub(in crate::queue) domain: Option<Domain>,
+    /// Whether the recipients are in the sender's domain. Providers have limits for mail to the outside alone.
+    is_internal: Option<bool>,
+    recipients: Option<RecipientsDigest>,
 }
 
 impl MailScope {
+    /// The scope of one message. `domain` is `None` if its recipients are in several domains.
+    pub(in crate::queue) fn of(
+        client: IpAddr,
+        sender: &ReversePath,
+        domain: Option<&Domain>,
+        recipients: RecipientsDigest,
+    ) -> Self {
+        let own_domain = sender.mailbox().map(|mailbox| mailbox.domain());
+        Self {
+            // The cluster's own reports have no client.
+            client: if sender.is_null() { None } else { Some(client) },
+            sender: Some(sender.clone()),
+            domain: domain.cloned(),
+            is_internal: domain.map(|domain| own_domain == Some(domain)),
+            recipients: Some(recipients),
+        }
+    }
+
+    /// The same client, sender and domain, to any recipients.
+    pub(super) fn kind(&self) -> Self {
+        Self { recipients: None, ..self.clone() }
+    }
+
+    pub(super) fn has_same_recipients(&self) -> bool {
+        self.recipients.is_some()
+    }
+
     /// The narrowest scope that contains both.
     pub(super) fn with(&self, other: &Self) -> Self {
         Self {
-            client: self.client.filter(|_| self.client == other.client),
-            sender: self.sender.clone().filter(|_| self.sender == other.sender),
-            domain: self.domain.clone().filter(|_| self.domain == other.domain),
+            client: common(&self.client, &other.client),
+            sender: common(&self.sender, &other.sender),
+            domain: common(&self.domain, &other.domain),
+            is_internal: common(&self.is_internal, &other.is_internal),
+            recipients: common(&self.recipients, &other.recipients),
         }
     }
 
     pub(super) fn contains(&self, other: &Self) -> bool {
-        self.with(other) == *self
+        self.contains_kind(other) && allows(&self.recipients, &other.recipients)
     }
+
+    /// As [`MailScope::contains`], whatever the recipients.
+    pub(super) fn contains_kind(&self, other: &Self) -> bool {
+        allows(&self.client, &other.client)
+            && allows(&self.sender, &other.sender)
+            && allows(&self.domain, &other.domain)
+            && allows(&self.is_internal, &other.is_internal)
+    }
+}
+
+fn common<T: Clone + PartialEq>(one: &Option<T>, other: &Option<T>) -> Option<T> {
+    if one == other { one.clone() } else { None }
+}
+
+fn allows<T: PartialEq>(wanted: &Option<T>, found: &Option<T>) -> bool {
+    wanted.is_none() || wanted == found
 }

@@ -1,9 +1,11 @@
 #![allow(clippy::unwrap_used)]
 
 use posthouse_outbound::Outcome;
-use posthouse_smtp::mail::EnhancedCode;
+use posthouse_smtp::mail::{Domain, EnhancedCode, ForwardPath, ReversePath};
+use posthouse_storage::spool::RecipientsDigest;
 
 use super::*;
+use crate::queue::scheduling::refusal::Refusal;
 
 fn reply(code: u16, enhanced: Option<(u16, u16)>, text: &str) -> Reply {
     let enhanced = enhanced.map(|(subject, detail)| EnhancedCode::new(5, subject, detail));
@@ -12,26 +14,43 @@ fn reply(code: u16, enhanced: Option<(u16, u16)>, text: &str) -> Reply {
     reply
 }
 
+fn mail(client: u64, sender: &str, recipient: &str) -> MailScope {
+    let sender = ReversePath::try_from(sender.to_owned()).unwrap();
+    let recipient = ForwardPath::try_from(recipient.to_owned()).unwrap();
+    let domain: &Domain = recipient.filed_under();
+    MailScope::of([10, 0, 0, client as u8].into(), &sender, Some(domain), RecipientsDigest::of(&recipient))
+}
+
 /// A watch with a clock. The hundreds of a message's number are its client.
 #[derive(Default)]
 struct Route {
     watch: FailureWatch,
     now_ms: i64,
+    /// All messages are for this recipient. Otherwise each has its own.
+    recipient: Option<&'static str>,
 }
 
 impl Route {
     fn message(&mut self, number: u64) -> Answered<'static> {
         self.now_ms += 1;
-        let scope = MailScope { client: Some([10, 0, 0, (number / 100) as u8].into()), ..MailScope::default() };
+        let recipient = self.recipient.map_or_else(|| format!("r{number}@far.example"), str::to_owned);
+        let scope = mail(number / 100, "scan@corp.example", &recipient);
         Answered { id: MessageId(number), next_hop: "hub:25", scope, began_ms: self.now_ms }
     }
 
     fn refuses_as(&mut self, number: u64, change: impl FnOnce(&mut Refused<'_>)) -> bool {
-        let (message, reply) = (self.message(number), reply(554, None, &format!("Closed [id={number}]")));
-        let has_waited = self.watch.holds(message.id);
-        let mut refused = Refused { reply: &reply, is_limit: false, recipient: None, has_waited, is_trusted: true };
+        let message = self.message(number);
+        let reply = reply(554, None, &format!("Closed [id={number}]"));
+        let mut refused = Refused {
+            reply: &reply,
+            reason: None,
+            is_limit: false,
+            is_about_recipient: true,
+            has_waited: self.watch.holds(message.id),
+            is_trusted: true,
+        };
         change(&mut refused);
-        self.watch.is_block(&message, refused, self.now_ms)
+        self.watch.refused(&message, &refused, self.now_ms)
     }
 
     /// Returns the messages that wait.
@@ -41,7 +60,8 @@ impl Route {
 
     fn accepts(&mut self, number: u64) {
         let message = self.message(number);
-        self.watch.delivered(&message);
+        self.watch.accepted(&message);
+        self.watch.delivered(message.id);
     }
 
     fn probes_after(&mut self, ms: i64) -> Vec<u64> {
@@ -55,13 +75,8 @@ impl Route {
     }
 
     fn named(&self) -> Vec<(String, u64, bool)> {
-        self.watch
-            .refused(self.now_ms)
-            .iter()
-            .map(|one| {
-                (one.scope.client.map(|client| client.to_string()).unwrap_or_default(), one.messages, one.may_be_block)
-            })
-            .collect()
+        let client = |one: &RefusedMail| one.scope.client.map(|client| client.to_string()).unwrap_or_default();
+        self.watch.refused_mail(self.now_ms).iter().map(|one| (client(one), one.messages, one.may_be_block)).collect()
     }
 }
 
@@ -69,14 +84,14 @@ impl Route {
 fn a_block_is_probed_in_turn_and_ends_at_once() {
     let mut route = Route::default();
     let under_way = route.message(9);
-    assert_eq!(route.refuses([1, 102, 3, 4, 5]), [3, 4, 5]);
-    route.watch.delivered(&under_way);
+    assert_eq!(route.refuses([1, 102, 3, 104, 5]), [3, 104, 5]);
+    route.watch.accepted(&under_way);
     assert_eq!(route.named(), [(String::new(), 3, true)]);
     assert!(route.probes_after(59_000).is_empty());
     assert_eq!((route.probes_after(1000), route.refuses([3])), (vec![3], vec![3]));
-    assert_eq!(route.probes_after(60_000), [4]);
-    route.accepts(4);
-    assert_eq!((route.probes_after(0), route.named()), (vec![5, 3], vec![]));
+    assert_eq!(route.probes_after(60_000), [104]);
+    route.accepts(104);
+    assert_eq!(route.probes_after(0), [5, 3]);
 }
 
 #[test]
@@ -95,11 +110,28 @@ fn a_message_fails_once_a_like_one_is_accepted() {
     let mut route = Route::default();
     assert_eq!(route.refuses(1..=4), [3, 4]);
     route.accepts(5);
-    for number in [3, 4] {
-        assert_eq!((route.probes_after(0), route.refuses([number])), (vec![number], vec![]));
-    }
+    assert_eq!(route.probes_after(0), [3, 4]);
+    assert_eq!(route.refuses([3, 4]), [0; 0]);
     assert_eq!(route.refuses([6, 107, 8]), [8]);
-    assert_eq!(route.named(), [(String::new(), 1, false)], "these words were about content, and mail flows");
+    assert!(!route.named()[0].2, "these words were about content, and mail flows");
+}
+
+#[test]
+fn mail_of_another_client_fails_no_message() {
+    let mut route = Route::default();
+    assert_eq!(route.refuses([1, 101, 2, 102]), [2, 102]);
+    route.accepts(200);
+    assert_eq!(route.refuses([2, 102, 3]), [2, 102, 3]);
+}
+
+#[test]
+fn a_bad_message_fails_when_its_block_has_ended() {
+    let mut route = Route::default();
+    assert_eq!(route.refuses(1..=9).len(), 7);
+    route.accepts(3);
+    assert_eq!(route.refuses([4]), [4], "an unnamed limit may have had room for one");
+    (5..=9).for_each(|number| route.accepts(number));
+    assert_eq!(route.refuses([4]), [0; 0]);
 }
 
 #[test]
@@ -107,17 +139,118 @@ fn a_limit_with_little_room_fails_nothing() {
     let mut route = Route::default();
     assert!((1..50).all(|number| route.refuses_as(number, |refused| refused.is_limit = true)));
     route.accepts(50);
-    assert_eq!(route.probes_after(0), [1]);
-    assert!(route.refuses_as(1, |refused| refused.is_limit = true) && route.probes_after(0).is_empty());
+    let probes = route.probes_after(0);
+    assert!(probes.iter().all(|number| route.refuses_as(*number, |refused| refused.is_limit = true)));
+    assert_eq!((probes, route.probes_after(0)), (vec![1, 2], vec![]));
 }
 
 #[test]
 fn neither_strangers_nor_one_recipient_make_a_block() {
     let mut route = Route::default();
     assert!((0..9).all(|number| !route.refuses_as(number, |refused| refused.is_trusted = false)));
-    assert!((0..9).all(|number| !route.refuses_as(number, |refused| refused.recipient = Some("all".into()))));
-    assert!(route.refuses_as(9, |refused| refused.recipient = Some("jane".into())));
-    assert!(route.refuses_as(110, |refused| refused.is_trusted = false), "a block spares their mail too");
+    route.recipient = Some("all@far.example");
+    assert_eq!(route.refuses(0..9), [0; 0]);
+    route.recipient = None;
+    assert_eq!(route.refuses([9]), [9]);
+    assert!(route.refuses_as(10, |refused| refused.is_trusted = false), "a block spares their mail too");
+}
+
+/// A provider that counts refusals, and the messages that wait for it.
+#[derive(Default)]
+struct Provider {
+    sparing: Sparing,
+    messages: Vec<MailScope>,
+    now_ms: i64,
+    /// The messages that it was sent, with the second.
+    refused: Vec<(u64, i64)>,
+    accepted: Vec<(u64, i64)>,
+}
+
+impl Provider {
+    /// Sends one new message a second, and runs for `secs`.
+    fn run(mut messages: impl Iterator<Item = MailScope>, secs: i64, refuses: impl Fn(&MailScope) -> bool) -> Self {
+        let mut provider = Self::default();
+        for second in 0..secs {
+            provider.now_ms = second * 1000;
+            if let Some(mail) = messages.next() {
+                provider.messages.push(mail);
+                provider.offer(provider.messages.len() as u64 - 1, &refuses);
+            }
+            let mut ready = provider.sparing.take_ready(provider.now_ms);
+            while !ready.is_empty() {
+                ready.into_iter().for_each(|(_, id)| provider.offer(id.0, &refuses));
+                ready = provider.sparing.take_released();
+            }
+        }
+        provider
+    }
+
+    fn offer(&mut self, number: u64, refuses: &impl Fn(&MailScope) -> bool) {
+        let (id, mail) = (MessageId(number), &self.messages[number as usize]);
+        if self.sparing.keep_back(([10, 0, 0, 1].into(), id), mail, false, self.now_ms).is_some() {
+            return;
+        }
+        if refuses(mail) {
+            let meaning = ReplyMeaning { class: ReplyClass::Quota, reason: "no" };
+            self.sparing.refused((id, mail), Refusal::new("hub:25", meaning), true, self.now_ms);
+            self.refused.push((number, self.now_ms / 1000));
+        } else {
+            self.sparing.answered(mail, self.now_ms);
+            self.accepted.push((number, self.now_ms / 1000));
+        }
+    }
+}
+
+fn is_from(mail: &MailScope, start: &str) -> bool {
+    mail.sender.as_ref().is_some_and(|sender| sender.text().starts_with(start))
+}
+
+#[test]
+fn a_blocked_account_is_tried_sparingly() {
+    let messages =
+        (0..).map(|n: u64| mail(n % 50, &format!("s{}@corp.example", n % 70), &format!("r{n}@d{}.example", n % 90)));
+    let Provider { refused, .. } = Provider::run(messages, 2 * 3600, |_| true);
+    let in_second_hour = refused.iter().filter(|(_, second)| *second >= 3600).count();
+    assert!(refused.len() <= 20 && in_second_hour == 4, "{refused:?}");
+}
+
+#[test]
+fn a_limit_for_the_outside_holds_no_colleague() {
+    let outside = (0..900).map(|n| mail(n % 50, &format!("s{n}@corp.example"), &format!("r@d{n}.example")));
+    let messages = outside.chain([mail(1, "s1@corp.example", "anna@corp.example")]);
+    let is_outside = |mail: &MailScope| mail.domain.as_ref().is_some_and(|domain| domain.as_str() != "corp.example");
+    assert_eq!(Provider::run(messages, 1000, is_outside).accepted, [(900, 900)]);
+}
+
+#[test]
+fn two_refused_senders_delay_a_third_by_little() {
+    let sender = |n| if n == 300 { "good".to_owned() } else { format!("over{}", n % 2) };
+    let messages = (0..).map(|n| mail(n % 2, &format!("{}@corp.example", sender(n)), &format!("r@d{n}.example")));
+    let provider = Provider::run(messages, 360, |mail| is_from(mail, "over"));
+    assert!(matches!(provider.accepted[..], [(300, ..=330)]), "{:?}", provider.accepted);
+}
+
+#[test]
+fn many_refused_senders_are_probed_in_turn() {
+    let sender = |n: u64| if n % 2 == 1 { "good".to_owned() } else { format!("wrong{}", n % 200) };
+    let messages = (0..400).map(|n| mail(1, &format!("{}@corp.example", sender(n)), "r@far.example"));
+    let Provider { refused, accepted, .. } = Provider::run(messages, 900 + 3600, |mail| is_from(mail, "wrong"));
+    assert!(accepted.len() == 200 && accepted.iter().all(|(number, second)| *number as i64 == *second));
+    let probes: Vec<u64> = refused.iter().skip(100).map(|(number, _)| *number).collect();
+    assert_eq!(probes, Vec::from_iter((200..224).step_by(2)), "refusals in an hour");
+}
+
+#[test]
+fn the_refused_message_is_not_the_next_probe() {
+    let same = mail(1, "shared@corp.example", "r@far.example");
+    let Provider { mut sparing, .. } = Provider::run([same.clone(), same.clone()].into_iter(), 2, |_| true);
+    let message = |number| ([10, 0, 0, 1].into(), MessageId(number));
+    assert_eq!(sparing.take_ready(REFUSED_RETRY_MS), [message(1)]);
+    assert!(sparing.keep_back(message(0), &same, true, REFUSED_RETRY_MS).is_some());
+    assert_eq!(sparing.keep_back(message(1), &same, false, REFUSED_RETRY_MS), None);
+    assert!(!sparing.answered(&same, 0), "it was under way before the refusal");
+    assert!(sparing.answered(&same, REFUSED_RETRY_MS));
+    assert_eq!(sparing.take_released(), [message(0)]);
 }
 
 #[test]
@@ -143,9 +276,20 @@ fn refusals_of_a_recipient_or_of_a_size_are_no_block() {
         (550, None, "Go away", false, true),
         (554, Some((2, 0)), "Exception", false, true),
         (550, Some((1, 1)), "User unknown, access denied", true, false),
-        (550, Some((4, 1)), "Recipient address rejected: Access denied", true, false),
+        (550, Some((4, 1)), "Recipient address rejected: Access denied", true, true),
+        (550, Some((7, 1)), "<a@far.example>: Recipient address rejected: User unknown", true, false),
+        (554, Some((7, 1)), "<a@far.example>: Recipient address rejected: Invalid-Recipient.", true, false),
+        (554, Some((7, 1)), "<a@far.example>: Recipient address rejected: Not in recipient list", true, false),
+        (525, Some((7, 13)), "Disabled recipient address", true, false),
+        (551, None, "not our user", true, false),
+        (550, Some((1, 0)), "<erp@corp.example> sender rejected", true, true),
+        (550, Some((1, 1)), "<erp@corp.example>: Sender address rejected: User unknown", true, true),
+        (552, Some((2, 2)), "Quota exceeded", false, true),
+        (550, Some((2, 1)), "Recipient limit reached", true, true),
+        (550, Some((4, 6)), "Try tomorrow", true, true),
+        (552, None, "Kontingent aufgebraucht", false, true),
         (550, None, "No such user", true, false),
-        (550, None, "<relay@corp.example> unknown", true, false),
+        (550, None, "<user@corp.example> unknown", true, true),
         (550, None, "Kontingent aufgebraucht", true, true),
         (552, Some((3, 4)), "Too large", false, false),
         (552, Some((2, 2)), "Mailbox full", false, false),
