@@ -9,8 +9,9 @@ use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::{WallClock, now_ms, uptime_ms};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_smtp::mail::BARE_POSTMASTER;
-use posthouse_storage::spool::{MessageId, Spool};
+use posthouse_storage::spool::{Arrival, MessageId, Spool};
 
+use super::attempt::new_sender::{have_other_rewrites, sender_today};
 use super::attempt::worker;
 use super::flow::census;
 use super::handle::QueueHandle;
@@ -48,6 +49,8 @@ struct Dispatcher {
     view: Arc<StateView>,
     retry_wait_max_ms: i64,
     rules_until_ms: Option<i64>,
+    /// Older messages may have been stored under other rewrites.
+    rewrites_since_ms: i64,
     clock: WallClock,
 }
 
@@ -57,6 +60,7 @@ async fn dispatch(shared: Arc<QueueShared>) {
     let mut dispatcher = Dispatcher {
         retry_wait_max_ms: retry_wait_max_ms(&shared.deps.settings, &view),
         rules_until_ms: None,
+        rewrites_since_ms: now_ms(),
         clock: WallClock::new(now_ms(), uptime_ms()),
         shared: Arc::clone(&shared),
         view,
@@ -76,7 +80,7 @@ async fn dispatch(shared: Arc<QueueShared>) {
             let latest_ms = now_ms().saturating_add(dispatcher.retry_wait_max_ms);
             for mut arrival in arrivals {
                 arrival.domains.iter_mut().for_each(|domain| domain.due_ms = domain.due_ms.min(latest_ms));
-                index.add(arrival);
+                dispatcher.add(index, arrival);
             }
             let known_before = shared.spool.backlog_next().unwrap_or(MessageId(u64::MAX));
             shared.known_before.store(known_before.0, Ordering::Release);
@@ -97,7 +101,15 @@ async fn dispatch(shared: Arc<QueueShared>) {
 }
 
 impl Dispatcher {
-    /// Applies a clock that was set back, and new routes and rules.
+    fn add(&self, index: &mut QueueIndex, arrival: Arrival) {
+        let mut sender = None;
+        if arrival.id.made_at_ms() < self.rewrites_since_ms {
+            sender = sender_today(&self.view, &arrival.connector, &arrival.sender, arrival.original_sender.as_ref());
+        }
+        index.add_as(arrival, sender);
+    }
+
+    /// Applies a clock that was set back, and new routes, rewrites and rules.
     fn apply_changes(&mut self, index: &mut QueueIndex, newest: Arc<StateView>, now: i64) {
         if let Some(by_ms) = self.clock.set_back_by(now, uptime_ms()) {
             tracing::warn!(by_ms, "the clock was set back, retry times were adjusted");
@@ -111,6 +123,10 @@ impl Dispatcher {
             self.shared.idle.clear();
             index.change_routes(now, &|message| route(&self.view, message), &|message| route(&newest, message));
             self.retry_wait_max_ms = retry_wait_max_ms(&self.shared.deps.settings, &newest);
+        }
+        if !Arc::ptr_eq(&newest, &self.view) && have_other_rewrites(&self.view.state, &newest.state) {
+            self.rewrites_since_ms = now;
+            index.change_senders(&newest, now);
         }
         self.view = newest;
         let rules = ActiveRules::in_force(&self.view.state, now);

@@ -60,7 +60,7 @@ pub use tracking::ends::{OpenMessage, OpenPage, open_messages, recorded_ends};
 pub use tracking::failed::Failed;
 pub use tracking::journal_search::JournalSearch;
 pub use tracking::query::{Tracking, TrackingPage};
-pub use tracking::readdress::ResendOrder;
+pub use tracking::readdress::{ResendOrder, with_author_of_today};
 pub use tracking::retained::{RESENDS_MAX, RetainedPage, RetainedPosition, RetentionLimits};
 pub use tracking::{
     AnyPart, EVENTS_PER_MESSAGE_MAX, IdTest, RecipientEnd, TRACKING_RECORDS_MAX, TrackingEvent, TrackingEventKind,

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{SHA256, digest};
 use memchr::memmem;
 use posthouse_outbound::BodySource;
+use posthouse_smtp::mail::ReversePath;
 use posthouse_smtp::mail::convert::{ConvertError, Converter, HEADER_BYTES_MAX, Plan, Transport};
-use posthouse_storage::spool::{BodyReader, MessageId, SpoolError};
+use posthouse_storage::spool::{BodyReader, MessageId, MessageRecord, SpoolError};
 
 use super::fence::FinalStep;
 use super::forms::Form;
@@ -28,6 +29,8 @@ pub(in crate::queue) struct MessageBody {
     /// The rest of a chunk.
     unconverted: VecDeque<Vec<u8>>,
     pub(in crate::queue) header: HeaderChange,
+    /// The stored record and the new sender, if the message follows the rewrites of today.
+    pub(super) new_sender: Option<(Arc<MessageRecord>, ReversePath)>,
     /// Asked before the end of mail data.
     pub(in crate::queue) final_step: Option<FinalStep>,
     /// The end of mail data was withheld, because this node had no delivery lease.
@@ -95,6 +98,7 @@ impl MessageBody {
             converter: None,
             unconverted: VecDeque::new(),
             header,
+            new_sender: None,
             final_step: None,
             was_fenced: false,
         }
@@ -110,12 +114,15 @@ impl MessageBody {
         self.plan.as_deref()
     }
 
-    /// The conversion and the spared fields, for tracking. Empty if the next hop has read nothing.
+    /// The conversion, the spared fields and a new sender, for tracking. Empty if the next hop has read nothing.
     pub(super) fn changes(&self) -> String {
         let spared = &self.header.spared;
         let spared =
             (!spared.is_empty()).then(|| format!("signed by the client, so not changed: {}", spared.join(", ")));
-        let all = self.plan().map(Plan::to_string).into_iter().chain(spared).filter(|_| self.has_begun());
+        let new_sender = self.new_sender.iter().filter(|(stored, sender)| stored.reverse_path != *sender);
+        let new_sender = new_sender.map(|(_, sender)| format!("sender rewritten to {}", sender.text()));
+        let all =
+            self.plan().map(Plan::to_string).into_iter().chain(spared).chain(new_sender).filter(|_| self.has_begun());
         all.collect::<Vec<_>>().join("; ")
     }
 

@@ -7,6 +7,7 @@ pub(super) mod fence;
 mod forms;
 pub(super) mod idle_connections;
 mod message_body;
+pub(super) mod new_sender;
 mod next_message;
 mod other_family;
 mod outgoing;

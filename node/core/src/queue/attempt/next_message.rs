@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::fence::FinalStep;
 use super::idle_connections::is_same_route;
 use super::message_body::MessageBody;
+use super::new_sender::with_sender;
 use super::outgoing::is_sent_unchanged;
 use super::transaction::{mx_domain, transaction};
 use crate::queue::index::Job;
@@ -39,7 +40,7 @@ impl OpenedMessage {
     /// Those with the fewest attempts go first. So do those that were cut off because the next hop had deferred too
     /// many others (Postfix's `smtpd_hard_error_limit`): together with the others they would never get the message.
     pub(in crate::queue) fn new(shared: &QueueShared, job: &Job, message: StoredMessage) -> Option<Self> {
-        let StoredMessage { record, body } = message;
+        let StoredMessage { mut record, body } = message;
         let mut indexes = pending_recipients(job, &record);
         let fewest_attempts = indexes.iter().map(|&index| record.recipients[index].attempts).min();
         indexes.retain(|&index| Some(record.recipients[index].attempts) == fewest_attempts);
@@ -56,6 +57,10 @@ impl OpenedMessage {
         let mut body = MessageBody::new(body, shared.workload.of(job, &record));
         let final_step = FinalStep::new(&shared.final_steps, job.id, job.copy, &shared.deps.has_lease);
         body.final_step = Some(final_step.among(job.siblings.clone()));
+        if let Some(sender) = &job.sender_today {
+            let today = Arc::new(with_sender(&record, sender));
+            body.new_sender = Some((std::mem::replace(&mut record, today), sender.clone()));
+        }
         (!indexes.is_empty()).then(|| Self { record, indexes, body })
     }
 }
@@ -121,7 +126,8 @@ impl NextTransaction for NextInQueue<'_> {
         let route = self.target.route.as_deref();
         // A message with a demand may need another connection.
         let is_ordinary = |opened: &&OpenedMessage| {
-            opened.record.tls_demand.is_none() && is_sent_unchanged(self.shared, route, &opened.record, offers)
+            opened.record.tls_demand.is_none()
+                && is_sent_unchanged(self.shared, route, &opened.record, &opened.body, offers)
         };
         let announced = opened.as_ref().filter(is_ordinary);
         announced.map(|opened| transaction(self.shared, job, &opened.record, &opened.indexes))

@@ -1,4 +1,4 @@
-//! Prepares a message for a next hop, in this order: the header that the route requires, the conversion for the next
+//! Prepares a message for a next hop, in this order: the header that rewrites and the route require, the conversion for the next
 //! hop's extensions, and DKIM signatures of the result. Signatures stand first, so the message is read for them before
 //! it is sent.
 
@@ -15,7 +15,7 @@ use posthouse_smtp::mail::dkim_key::SigningKey;
 use posthouse_smtp::mail::header_fields::values_of;
 use posthouse_smtp::mail::rewrite::{author_addresses, rewrite_from};
 use posthouse_smtp::mail::{BodyType, Domain, EnhancedCode, Mailbox, Reply};
-use posthouse_storage::spool::{MessageId, MessageRecord};
+use posthouse_storage::spool::{MessageId, MessageRecord, with_author_of_today};
 use tokio::time::timeout;
 
 use super::body_conversion::{find_conversion, needs_no_conversion};
@@ -34,9 +34,13 @@ pub(super) fn is_sent_unchanged(
     shared: &QueueShared,
     route: Option<&SendConnector>,
     record: &MessageRecord,
+    body: &MessageBody,
     offers: &Extensions,
 ) -> bool {
-    !route.is_some_and(changes_header) && needs_no_conversion(record, offers) && !may_sign(shared, record)
+    body.new_sender.is_none()
+        && !route.is_some_and(changes_header)
+        && needs_no_conversion(record, offers)
+        && !may_sign(shared, record)
 }
 
 fn changes_header(route: &SendConnector) -> bool {
@@ -58,7 +62,7 @@ pub(super) async fn prepare(
 ) -> Result<(), Reply> {
     body.header = HeaderChange::default();
     body.convert(None);
-    if is_sent_unchanged(shared, Some(route), record, offers) {
+    if is_sent_unchanged(shared, Some(route), record, body, offers) {
         return Ok(());
     }
     // In a box, because it is large and plain messages do not need it.
@@ -80,11 +84,18 @@ async fn change(
     body: &mut MessageBody,
 ) -> Result<(), BodyError> {
     let (may_sign, mut header) = (may_sign(shared, record), Vec::new());
-    if may_sign || changes_header(route) {
+    let is_header_changed = changes_header(route) || body.new_sender.is_some();
+    if may_sign || is_header_changed {
         header = body.again().into_header().await?;
         body.work.wait(header.len()).await;
     }
     let replaced = header.len();
+    if let Some((stored, _)) = &body.new_sender {
+        let view = Arc::clone(&shared.deps.view.borrow());
+        if let Some(new) = with_author_of_today(&view, stored, &header) {
+            header = with_short_lines(&new);
+        }
+    }
     if let Some(address) = &route.rewrite_from {
         // A provider that demands one sender also refuses a device without any. Our own reports stay without a sender
         // where the route has no login, so that they get no report in turn.
@@ -93,7 +104,7 @@ async fn change(
         }
         header = with_short_lines(&rewrite_from(&header, address, &reachable_authors(shared, &header).await));
     }
-    if changes_header(route) {
+    if is_header_changed {
         let view = Arc::clone(&shared.deps.view.borrow());
         let (edited, spared) = route.header_edits().apply(&header, |name| view.state.is_own_name(name));
         header = edited;

@@ -91,15 +91,9 @@ impl QueueIndex {
                 continue;
             }
             let before = entry.origin;
-            entry.origin = self.origins.intern(Origin {
-                sender: known.sender.clone(),
-                original_sender: known.original_sender.clone(),
-                connector: known.connector.clone(),
-                source: known.source,
-                user: known.user.clone(),
-                has_other_domains: known.has_other_domains,
-                redirect: redirect.clone().after(known.redirect.as_ref()),
-            });
+            entry.origin = self
+                .origins
+                .intern(Origin { redirect: redirect.clone().after(known.redirect.as_ref()), ..(*known).clone() });
             self.origins.release(before);
             self.counts[entry.state() as usize] -= 1;
             for part in &mut entry.parts {

@@ -44,11 +44,13 @@ pub(super) struct DomainPart {
 }
 
 /// Where a message came from: routes and rules are chosen by it. Messages with the same origin share one.
-#[derive(Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Origin {
     pub(super) sender: ReversePath,
     /// The sender that the device gave, where the connector rewrote it.
     pub(super) original_sender: Option<ReversePath>,
+    /// The sender by the rewrites of today, if the message may have been stored under other rewrites.
+    pub(super) sender_today: Option<ReversePath>,
     pub(super) connector: String,
     pub(super) source: IpAddr,
     pub(super) user: Option<String>,
@@ -69,7 +71,7 @@ impl IndexEntry {
         let recipients = parts().map(|part| part.recipients).fold(RecipientsDigest::default(), RecipientsDigest::and);
         let only = if parts().count() == 1 { parts().next() } else { None };
         let domain = only.and_then(|part| domains.get(part.domain));
-        MailScope::of(origin.source, &origin.sender, domain.map(|domain| &**domain), recipients)
+        MailScope::of(origin.source, origin.leaves_as(), domain.map(|domain| &**domain), recipients)
     }
 }
 
@@ -88,6 +90,11 @@ impl Origin {
         RuledMessage { domain, sender, original_sender, connector, source: *source, user: user.as_deref() }
     }
 
+    /// The sender that routes and next hops see.
+    pub(super) fn leaves_as(&self) -> &ReversePath {
+        self.sender_today.as_ref().unwrap_or(&self.sender)
+    }
+
     /// The next hop to which an administrator redirected this message for `domain`.
     fn redirected(&self, domain: &Domain) -> Option<&str> {
         self.redirect.as_ref().and_then(|redirect| redirect.next_hop_of(domain))
@@ -95,7 +102,7 @@ impl Origin {
 
     /// The route to `domain`: an administrator's redirect, else what `find` returns.
     pub(super) fn route(&self, domain: &Domain, find: FindRoute<'_>) -> Option<Arc<SendConnector>> {
-        let found = find(MessageFacts { domain, sender: &self.sender, connector: &self.connector });
+        let found = find(MessageFacts { domain, sender: self.leaves_as(), connector: &self.connector });
         match self.redirected(domain) {
             None => found,
             // No route if the redirect is unreadable: the configured one is the one that the administrator rejected.

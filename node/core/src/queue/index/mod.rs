@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 use posthouse_policy::route::{MessageFacts, QueueAction, QueueRule, SendConnector};
-use posthouse_smtp::mail::{BARE_POSTMASTER, Domain};
+use posthouse_smtp::mail::{BARE_POSTMASTER, Domain, ReversePath};
 use posthouse_storage::spool::{Arrival, CopyMark, MessageId, PendingDomain};
 
 use self::entry::{DomainPart, IndexEntry, Origin};
@@ -86,6 +86,8 @@ pub(super) struct Job {
     pub(super) began: Began,
     /// Whether another node may have a copy, so that a delivery needs the lease.
     pub(super) copy: CopyMark,
+    /// The sender by the rewrites of today, if the message may have been stored under other rewrites.
+    pub(super) sender_today: Option<ReversePath>,
     /// `None` if the message has no other destination.
     pub(super) siblings: Option<Arc<Siblings>>,
 }
@@ -99,7 +101,7 @@ impl Job {
     /// A job without a delivery attempt: a report to the sender, for one.
     fn without_attempt(id: MessageId, route: Option<Arc<SendConnector>>, domains: Vec<Domain>, copy: CopyMark) -> Self {
         let (destination, began) = (NO_DESTINATION, Began::default());
-        Self { id, destination, route, mx_domain: None, domains, began, copy, siblings: None }
+        Self { id, destination, route, mx_domain: None, domains, began, copy, sender_today: None, siblings: None }
     }
 }
 
@@ -139,7 +141,13 @@ impl QueueIndex {
         }
     }
 
+    #[cfg(test)]
     pub(super) fn add(&mut self, arrival: Arrival) {
+        self.add_as(arrival, None);
+    }
+
+    /// `sender_today`: see [`Job::sender_today`].
+    pub(super) fn add_as(&mut self, arrival: Arrival, sender_today: Option<ReversePath>) {
         if self.messages.contains_key(&arrival.id) || arrival.domains.is_empty() {
             return;
         }
@@ -179,7 +187,8 @@ impl QueueIndex {
         self.bytes += arrival.size;
         self.held_bytes += if arrival.held { arrival.size } else { 0 };
         let Arrival { sender, original_sender, connector, source, user, redirect, has_other_domains, .. } = arrival;
-        let origin = Origin { sender, original_sender, connector, source, user, redirect, has_other_domains };
+        let origin =
+            Origin { sender, original_sender, sender_today, connector, source, user, redirect, has_other_domains };
         let origin = self.origins.intern(origin);
         let (size, held, copy) = (arrival.size, arrival.held, arrival.copy);
         let entry = IndexEntry { size, origin, held, copy, parts };
@@ -341,7 +350,8 @@ impl QueueIndex {
             let domains = domains.collect();
             let chosen = self.destinations.get(destination)?;
             let (route, mx_domain) = (chosen.route.clone(), chosen.mx_domain.clone());
-            return Some(Job { id, destination, route, mx_domain, domains, began, copy, siblings });
+            let sender_today = self.origins.get(entry.origin).and_then(|origin| origin.sender_today.clone());
+            return Some(Job { id, destination, route, mx_domain, domains, began, copy, sender_today, siblings });
         }
         None
     }

@@ -1,15 +1,18 @@
-//! What changed routes, queue rules and clocks mean for queued messages.
+//! What changed routes, rewrites, queue rules and clocks mean for queued messages.
 
 use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use posthouse_policy::route::QueueRule;
+use posthouse_policy::state::StateView;
 use posthouse_smtp::mail::Domain;
 use posthouse_storage::spool::{CopyMark, MessageId};
 
-use super::entry::DomainPart;
+use super::entry::{DomainPart, Origin};
 use super::{DOMAINS_MAX, FindRoute, Job, QueueIndex};
 use crate::queue::MessageState;
+use crate::queue::attempt::new_sender::sender_today;
 use crate::queue::scheduling::rules::{ActiveRules, RULE_BOUNCES_MAX};
 
 impl QueueIndex {
@@ -33,6 +36,38 @@ impl QueueIndex {
                 due.push(Reverse((now_ms, *id)));
             }
         }
+    }
+
+    /// Applies new rewrites. Messages that they concern are due at once, on the route of their new sender.
+    pub(in crate::queue) fn change_senders(&mut self, view: &StateView, now_ms: i64) {
+        self.destinations.clear_queues();
+        let Self { messages, origins, counts, due, .. } = self;
+        // By the number of the old origin. These numbers are released last, so that none gets a second meaning.
+        let mut changed: HashMap<u32, Option<Origin>> = HashMap::new();
+        let mut replaced = Vec::new();
+        for (id, entry) in messages {
+            let new = changed.entry(entry.origin).or_insert_with(|| {
+                let old = origins.get(entry.origin)?;
+                let sender_today = sender_today(view, &old.connector, &old.sender, old.original_sender.as_ref());
+                (sender_today != old.sender_today).then(|| Origin { sender_today, ..(**old).clone() })
+            });
+            if let Some(new) = new {
+                replaced.push(std::mem::replace(&mut entry.origin, origins.intern(new.clone())));
+            }
+
+            let before = entry.state();
+            let mut is_due = false;
+            for part in &mut entry.parts {
+                let has_changed = new.is_some() && part.state != MessageState::Held;
+                is_due |= requeue(part, has_changed || part.state == MessageState::Ready, has_changed, now_ms);
+            }
+            counts[before as usize] -= 1;
+            counts[entry.state() as usize] += 1;
+            if is_due {
+                due.push(Reverse((now_ms, *id)));
+            }
+        }
+        replaced.into_iter().for_each(|origin| origins.release(origin));
     }
 
     pub(in crate::queue) fn rules(&self) -> &ActiveRules {

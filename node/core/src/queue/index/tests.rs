@@ -65,6 +65,7 @@ fn job(id: u64) -> Job {
         domains: vec![],
         began,
         copy: CopyMark::NEVER,
+        sender_today: None,
         siblings: None,
     }
 }

@@ -69,19 +69,20 @@ impl ResendOrder<'_> {
         }
         Readdressed { envelope, earlier }
     }
+}
 
-    /// The header with the author that a rewrite with `from_line` gives it today, if that is another author.
-    pub(super) fn with_new_author(&self, record: &MessageRecord, header: &[u8]) -> Option<Vec<u8>> {
-        let Today { view, connector, .. } = Today::new(self.view?, record);
-        let sender = record.original_sender.as_ref().unwrap_or(&record.reverse_path);
-        let author = author_addresses(header).into_iter().next()?;
-        if record.original_sender.is_none() || record.reverse_path.mailbox() != Some(&author) {
-            return with_new_author(connector?, header, sender, view);
-        }
-        // The author is the result of the earlier rewrite.
-        let new = rewrite_of(connector?, sender.mailbox()?, view)?;
-        (new.mailbox != author && !is_signed(header)).then(|| rewrite_from(header, &new.mailbox, &[]))
+/// The header with the author that a rewrite with `from_line` gives it today, if that is another author.
+#[must_use]
+pub fn with_author_of_today(view: &StateView, record: &MessageRecord, header: &[u8]) -> Option<Vec<u8>> {
+    let connector = Today::new(view, record).connector?;
+    let sender = record.original_sender.as_ref().unwrap_or(&record.reverse_path);
+    let author = author_addresses(header).into_iter().next();
+    let was_rewritten = record.original_sender.is_some() && record.reverse_path.mailbox() == author.as_ref();
+    if !was_rewritten {
+        return with_new_author(connector, header, sender, view);
     }
+    let new = rewrite_of(connector, sender.mailbox()?, view)?;
+    (Some(&new.mailbox) != author.as_ref() && !is_signed(header)).then(|| rewrite_from(header, &new.mailbox, &[]))
 }
 
 fn as_stored(recipient: &Recipient) -> EnvelopeRecipient {

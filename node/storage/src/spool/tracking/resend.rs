@@ -8,7 +8,7 @@ use posthouse_policy::connector::ShadowPolicy;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_smtp::mail::convert::HEADER_BYTES_MAX;
 
-use super::readdress::{Readdressed, ResendOrder};
+use super::readdress::{Readdressed, ResendOrder, with_author_of_today};
 use super::retained::RESENDS_MAX;
 use crate::spool::db::reader;
 use crate::spool::{
@@ -70,7 +70,7 @@ impl Spool {
             header_end = start.windows(4).position(|four| four == b"\r\n\r\n").map(|at| at + 2);
         }
         if let Some(end) = header_end
-            && let Some(header) = order.with_new_author(&record, &start[..end])
+            && let Some(header) = order.view.and_then(|view| with_author_of_today(view, &record, &start[..end]))
         {
             start.splice(..end, header);
         }
