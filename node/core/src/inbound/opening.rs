@@ -102,6 +102,7 @@ pub fn configure(config: &mut SessionConfig, c: &ReceiveConnector, implicit_tls:
     };
     config.leniencies = leniencies::of(c);
     config.strict_order = c.strict_syntax;
+    config.rewrite_sender.clone_from(&c.rewrite_sender);
     config.tls = match (implicit_tls, c.offers_tls() && has_certificate, c.require_tls) {
         (true, _, _) => TlsMode::Implicit,
         (false, false, _) => TlsMode::Off,

@@ -1,7 +1,9 @@
 //! Errors of devices that are accepted. Those that endanger nothing are accepted unless the connector is strict. Each
 //! use is reported to the driver, so that an administrator sees which device needs what.
 
-use super::command::{Command, CommandError};
+use super::command::{Command, CommandError, MailCommand};
+use super::session::SessionConfig;
+use super::sloppy_path::{Form, PlainAddress, SloppyPath};
 use crate::mail::dsn_parameters::{parse_envid, xtext_encode};
 use crate::mail::{AddressError, ForwardPath, OriginalRecipient};
 
@@ -10,14 +12,14 @@ use crate::mail::{AddressError, ForwardPath, OriginalRecipient};
 pub enum Leniency {
     /// `MAIL FROM: <a@b>`, a tab, or a space before the verb: RFC 5321 §3.3 and §4.1.1 do not allow them.
     SpaceAfterColon,
-    /// `HELO` or `EHLO` without a name, or with one that is no domain.
+    /// `HELO` or `EHLO` without a name, or with one that is no domain; or no greeting at all.
     HeloWithoutDomain,
     /// A bare CR or LF in mail data becomes CRLF. It never ends the message. LF alone ends a command.
     RepairLineEndings,
     /// `MAIL FROM:a@b`, also with a space after the colon.
     AddressWithoutBrackets,
-    /// `MAIL FROM:<root>`, `RCPT TO:<root>`, `<root@host.>` or `Scanner <a@b>`; an `ORCPT` or `ENVID` that is not
-    /// encoded.
+    /// `MAIL FROM:<root>`, `RCPT TO:<root>`, `<root@host.>`, `<name.@b>` or `Scanner <a@b>`; UTF-8 without
+    /// `SMTPUTF8`; an `ORCPT` or `ENVID` that is not encoded.
     IncompleteAddress,
 }
 
@@ -107,45 +109,36 @@ pub(super) struct Understood {
     pub(super) leniency: Leniency,
 }
 
-/// Reads an invalid line as the intended command. `default_domain` completes senders without a domain, and with
-/// `completes_recipients` recipients too.
+/// Reads an invalid line as the intended command.
 ///
 /// # Errors
-/// What is wrong with it, if only `permitted` prevents that; else nothing.
-pub(super) fn understand(
-    line: &[u8],
-    error: CommandError,
-    permitted: Leniencies,
-    (default_domain, completes_recipients): (&str, bool),
-) -> Result<Understood, &'static str> {
-    let (command, leniency) = intended(line, error, default_domain).ok_or("")?;
-    if matches!(command, Command::Rcpt(_)) && !has_domain(line) && !is_postmaster(&command) {
-        // `host!user` and `user%host` name another domain.
-        if line.iter().take_while(|byte| **byte != b'>').any(|byte| matches!(byte, b'!' | b'%')) {
-            return Err("");
-        }
-        if !completes_recipients {
-            return Err("it has no domain, and the connector has no default domain");
-        }
+/// What is wrong with it, if only the connector's settings prevent that; else nothing.
+pub(super) fn understand(line: &[u8], error: CommandError, config: &SessionConfig) -> Result<Understood, &'static str> {
+    let (command, leniency) = intended(line, error, config).ok_or("")?;
+    if matches!(command, Command::Rcpt(_))
+        && !has_domain(line)
+        && !is_postmaster(&command)
+        && !config.completes_recipients
+    {
+        return Err("it has no domain, and the connector has no default domain");
     }
     match error {
-        _ if permitted.contains(leniency) => Ok(Understood { command, leniency }),
+        _ if config.leniencies.contains(leniency) => Ok(Understood { command, leniency }),
         CommandError::Arguments => Err("ORCPT and ENVID must be xtext, with +2B for a plus sign"),
+        CommandError::Sender(AddressError::NotAscii) => Err(""),
         _ => Err(leniency.fault()),
     }
 }
 
-fn intended(line: &[u8], error: CommandError, default_domain: &str) -> Option<(Command, Leniency)> {
+fn intended(line: &[u8], error: CommandError, config: &SessionConfig) -> Option<(Command, Leniency)> {
     match error {
         CommandError::DomainMissing { extended } => Some((hello(extended, String::new()), Leniency::HeloWithoutDomain)),
         CommandError::DomainName => {
             let (verb, name) = line.split_at_checked(4)?;
             Some((hello(verb.eq_ignore_ascii_case(b"EHLO"), printable(name)), Leniency::HeloWithoutDomain))
         }
-        CommandError::Sender(AddressError::Syntax) | CommandError::Recipient(AddressError::Syntax) => {
-            let (mended, needs) = mend_path(line, default_domain.as_bytes())?;
-            Command::parse(&mended).ok().map(|command| (command, needs))
-        }
+        CommandError::Sender(_) => mend_path(line, true, config).or_else(|| replace_sender(line, config)),
+        CommandError::Recipient(_) => mend_path(line, false, config),
         CommandError::Arguments => {
             Command::parse(mend_labels(line)?.as_bytes()).ok().map(|command| (command, Leniency::IncompleteAddress))
         }
@@ -185,53 +178,56 @@ fn printable(name: &[u8]) -> String {
     text.chars().take(NAME_MAX).map(|c| if is_safe(c) { c } else { '?' }).collect()
 }
 
-/// Corrects the path of `MAIL` or `RCPT`. Returns the line and the leniency that this needs.
-fn mend_path(line: &[u8], default_domain: &[u8]) -> Option<(Vec<u8>, Leniency)> {
-    let colon = line.iter().position(|byte| *byte == b':')?;
-    let (head, tail) = line.split_at(colon + 1);
-    let path = tail.trim_ascii_start();
-    let (address, parameters, mut needs) = match path.iter().position(|byte| *byte == b'<') {
-        Some(0) => {
-            let (address, parameters) = bracketed(path)?;
-            (
-                address,
-                parameters,
-                if path.len() < tail.len() { Leniency::SpaceAfterColon } else { Leniency::IncompleteAddress },
-            )
-        }
-        // `Scanner <a@b>`: a name without an address in it.
-        Some(at) if !path[..at].iter().any(|byte| matches!(byte, b'@' | b',' | b'>' | b'=')) => {
-            let (address, parameters) = bracketed(&path[at..])?;
-            (address, parameters, Leniency::IncompleteAddress)
-        }
-        Some(_) => return None,
-        None => {
-            let (address, parameters) =
-                path.split_at(path.iter().position(u8::is_ascii_whitespace).unwrap_or(path.len()));
-            // `MAIL FROM:` without an address must not become the null reverse-path.
-            if address.is_empty() || address.contains(&b'=') && !address.contains(&b'@') {
-                return None;
+/// Corrects the path of `MAIL` or `RCPT`. Returns the command and the leniency that this needs.
+fn mend_path(line: &[u8], is_sender: bool, config: &SessionConfig) -> Option<(Command, Leniency)> {
+    let (head, tail) = std::str::from_utf8(line).ok()?.split_once(':')?;
+    let SloppyPath { address, parameters, form } = SloppyPath::split(tail)?;
+    let parse = |address: &str| {
+        let line = format!("{head}:<{address}>{}", parameters.replace('\t', " "));
+        match Command::parse(line.as_bytes()) {
+            Err(CommandError::Sender(AddressError::NotAscii)) if config.offer.offers_smtp_utf8() => {
+                with_utf8_sender(&line)
             }
-            (address, parameters, Leniency::AddressWithoutBrackets)
+            parsed => parsed.ok(),
         }
     };
-    let mut address = address.trim_ascii().to_vec();
-    if address.last() == Some(&b'.') {
-        address.pop();
-        // `<.>` is no null reverse-path either.
-        if address.is_empty() {
-            return None;
-        }
-        needs = Leniency::IncompleteAddress;
+    if let Some(command) = parse(address) {
+        let needs = match form {
+            _ if !address.is_ascii() && is_sender => Leniency::IncompleteAddress,
+            Form::Bracketed => Leniency::SpaceAfterColon,
+            Form::Bare => Leniency::AddressWithoutBrackets,
+            Form::Decorated => Leniency::IncompleteAddress,
+        };
+        return Some((command, needs));
     }
+
+    let plain = PlainAddress::read(address)?;
     // RFC 5321 §4.5.1: `<postmaster>` alone is valid as a recipient.
-    let is_postmaster = address.eq_ignore_ascii_case(b"postmaster") && head.to_ascii_uppercase().ends_with(b"TO:");
-    if !is_postmaster && !address.is_empty() && !address.contains(&b'@') && !address.contains(&b'"') {
-        address.push(b'@');
-        address.extend_from_slice(default_domain);
-        needs = Leniency::IncompleteAddress;
-    }
-    Some(([head, b"<", &address, b">", parameters].concat(), needs))
+    let is_postmaster = !is_sender && plain.domain.is_none() && plain.local_part.eq_ignore_ascii_case("postmaster");
+    // `host!user`, `user%host` and `user@host@` name another domain.
+    let hides_route = !is_sender && plain.local_part.contains(['!', '%', '@']);
+    let address = match &plain.domain {
+        _ if hides_route => return None,
+        None if is_postmaster || plain.local_part.is_empty() => plain.local_part.clone(),
+        domain => format!("{}@{}", plain.quoted_local_part(), domain.as_deref().unwrap_or(&config.default_domain)),
+    };
+    Some((parse(&address)?, Leniency::IncompleteAddress))
+}
+
+/// A `MAIL` whose sender has UTF-8, although the client has not asked for `SMTPUTF8`.
+fn with_utf8_sender(line: &str) -> Option<Command> {
+    let Ok(Command::Mail(mail)) = Command::parse(format!("{line} SMTPUTF8").as_bytes()) else { return None };
+    Some(Command::Mail(MailCommand { smtp_utf8: false, ..mail }))
+}
+
+/// A sender that the connector replaces anyway needs no valid form.
+fn replace_sender(line: &[u8], config: &SessionConfig) -> Option<(Command, Leniency)> {
+    let sender = config.rewrite_sender.clone()?;
+    // Each word that is a parameter stays, wherever the path ends: `REQUIRETLS` must not be lost.
+    let parse = |parameters: &[&[u8]]| Command::parse(&[b"MAIL FROM:<> ".as_slice(), &parameters.join(&b' ')].concat());
+    let parameters = Vec::from_iter(line.split(u8::is_ascii_whitespace).filter(|word| parse(&[word]).is_ok()));
+    let Ok(Command::Mail(mail)) = parse(&parameters) else { return None };
+    Some((Command::Mail(MailCommand { reverse_path: sender, ..mail }), Leniency::IncompleteAddress))
 }
 
 /// Encodes an `ORCPT` or `ENVID` that the client has not encoded (RFC 3461 §4), or drops it if that is not enough. They
@@ -254,20 +250,95 @@ fn mend_labels(line: &[u8]) -> Option<String> {
     Some(mended.fold(format!("{path}>"), |line, parameter| format!("{line} {parameter}")))
 }
 
-/// The address in `<a@b> SIZE=1`, and the rest.
-fn bracketed(path: &[u8]) -> Option<(&[u8], &[u8])> {
-    let end = path.iter().position(|byte| *byte == b'>')?;
-    Some((path.get(1..end)?, path.get(end + 1..)?))
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
+    fn config() -> SessionConfig {
+        SessionConfig { completes_recipients: true, ..SessionConfig::new("corp.example", [10, 0, 0, 7].into()) }
+    }
+
+    fn understood_by(config: &SessionConfig, line: &[u8]) -> Result<Understood, &'static str> {
+        understand(line, Command::parse(line).unwrap_err(), config)
+    }
+
     fn understood(line: &[u8], permitted: &[Leniency]) -> Result<Understood, &'static str> {
-        let error = Command::parse(line).unwrap_err();
-        understand(line, error, permitted.iter().copied().collect(), ("corp.example", true))
+        understood_by(&SessionConfig { leniencies: permitted.iter().copied().collect(), ..config() }, line)
+    }
+
+    /// The path as it leaves; empty if it is refused.
+    fn path(config: &SessionConfig, line: &[u8]) -> String {
+        match understood_by(config, line).map(|understood| understood.command) {
+            Ok(Command::Mail(mail)) => mail.reverse_path.text(),
+            Ok(Command::Rcpt(rcpt)) => rcpt.forward_path.text(),
+            _ => String::new(),
+        }
+    }
+
+    /// The results are those of Postfix 3.7.
+    #[test]
+    fn odd_addresses_leave_as_from_postfix() {
+        for (written, leaves) in [
+            ("<ILOCZ1234.@b.example>", "\"ILOCZ1234.\"@b.example"),
+            ("<idrac..r740@b.example>", "\"idrac..r740\"@b.example"),
+            ("<.a@b.example>", "\".a\"@b.example"),
+            ("<mailto:a@b.example>", "\"mailto:a\"@b.example"),
+            ("<a (floor (3))@b.example (x)>", "a@b.example"),
+            ("<a @ b.example;>", "a@b.example"),
+            ("<CORP\\a@b.example>", "CORPa@b.example"),
+            ("<<a@b.example>>", "a@b.example"),
+            ("<Scanner <a@b.example>>", "a@b.example"),
+            ("\"a@b.example\"", "a@b.example"),
+            ("a@b.example>", "a@b.example"),
+            ("<\"a\".c@b.example>", "a.c@b.example"),
+            ("<a@host.(none)>", "a@host"),
+            ("<a.>", "\"a.\"@corp.example"),
+            ("<\"a b\">", "\"a b\"@corp.example"),
+            ("<a b@b.example>", ""),
+            ("<a(x)c@b.example>", ""),
+            ("<a,c@b.example>", ""),
+            ("<a@b.example,c@b.example>", ""),
+            ("<a\"c@b.example>", ""),
+            ("<a@b..example>", ""),
+            ("<a@10.20.31.9>", ""),
+            ("<a@>", ""),
+            ("<(x)>", ""),
+            ("<a@b.example", ""),
+        ] {
+            for verb in ["MAIL FROM", "RCPT TO"] {
+                assert_eq!(path(&config(), format!("{verb}:{written}").as_bytes()), leaves, "{verb}:{written}");
+            }
+        }
+        assert_eq!(path(&config(), "MAIL FROM:<büro@b.example>".as_bytes()), "büro@b.example");
+        assert_eq!(path(&config(), b"MAIL FROM:a@b.example AUTH=<>"), "a@b.example");
+        assert_eq!(path(&config(), b"MAIL FROM:AUTH=<a@b.example>"), "");
+    }
+
+    #[test]
+    fn no_mended_recipient_hides_a_route() {
+        for written in ["<a@far.example@b.example>", "<a%far.example.@b.example>", "<a%far.example>", "far.example!a"] {
+            assert_eq!(path(&config(), format!("RCPT TO:{written}").as_bytes()), "", "{written}");
+        }
+    }
+
+    #[test]
+    fn a_replaced_sender_needs_no_valid_form() {
+        let replacing = SessionConfig { rewrite_sender: "scan@corp.example".parse().ok(), ..config() };
+        let strict = SessionConfig { leniencies: Leniencies::default(), ..replacing.clone() };
+        for line in [
+            &b"MAIL FROM:<noreply@10.20.31.9> SIZE=1"[..],
+            b"MAIL FROM:<idrac-7XK2@>",
+            b"MAIL FROM:",
+            b"MAIL FROM:<\xfc>",
+        ] {
+            assert_eq!(
+                [&replacing, &config(), &strict].map(|config| path(config, line)),
+                ["scan@corp.example", "", ""]
+            );
+        }
+        let understood = understood_by(&replacing, b"MAIL FROM:<a@10.0.0.1> REQUIRETLS AUTH=<>").unwrap();
+        assert!(matches!(understood.command, Command::Mail(mail) if mail.require_tls));
     }
 
     #[test]
@@ -303,7 +374,7 @@ mod tests {
             "RCPT TO:a@b,c@d",
             "RCPT TO:a@b>,<c@d",
             "RCPT TO:a@b <c@d>",
-            "MAIL FROM:<a@b@c>",
+            "RCPT TO:<a@b@c>",
             "\tFOO",
         ] {
             assert_eq!(understood(line.as_bytes(), &Leniency::ALL), Err(""), "{line}");
@@ -347,8 +418,8 @@ mod tests {
     #[test]
     fn recipients_get_only_a_domain_that_was_named() {
         let recipient = |line: &str, is_named| {
-            let error = Command::parse(line.as_bytes()).unwrap_err();
-            match understand(line.as_bytes(), error, Leniencies::harmless(), ("corp.example", is_named))?.command {
+            let config = SessionConfig { completes_recipients: is_named, ..config() };
+            match understood_by(&config, line.as_bytes())?.command {
                 Command::Rcpt(rcpt) => Ok::<_, &str>(rcpt.forward_path.text()),
                 other => panic!("{other:?}"),
             }

@@ -10,6 +10,7 @@ pub mod line;
 mod plain;
 pub mod sasl;
 pub mod session;
+mod sloppy_path;
 pub mod xclient;
 
 pub use data::DataDecoder;

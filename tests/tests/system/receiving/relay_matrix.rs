@@ -68,7 +68,7 @@ const FORMS: &[Form] = &[
     from_literal(b"<r@partner.example>", External("r@partner.example")),
     from_literal(b"<r%partner.example@[127.0.0.1]>", External("r%partner.example@[127.0.0.1]")),
     from_literal(b"<r%partner.example@corp.example>", Routed("r%partner.example@corp.example")),
-    from_literal(b"<\"r@partner.example\">", Nothing),
+    from_literal(b"<\"r@partner.example\">", External("r@partner.example")),
     from_literal(b"<\"r%partner.example\">", Nothing),
     from_literal(b"<r@partner.example@[127.0.0.1]>", Nothing),
     from_literal(b"<\"r@partner.example\"@[127.0.0.1]>", External("\"r@partner.example\"@[127.0.0.1]")),
@@ -84,13 +84,13 @@ const FORMS: &[Form] = &[
     from_ours(b"<@corp.example:r@partner.example>", External("r@partner.example")),
     from_ours(b"<r@partner.example@corp.example>", Nothing),
     // MAPS: a quoted address, equal sender and recipient, and senders that look local or are invalid.
-    from_ours(b"<\"nobody@partner.example\">", Nothing),
+    from_ours(b"<\"nobody@partner.example\">", External("nobody@partner.example")),
     form(b"<r@partner.example>", Sender::Other, b"<r@partner.example>", External("r@partner.example")),
     form(b"<u@unrelated.example>", Sender::Other, b"<r@partner.example>", External("r@partner.example")),
     form(b"<spamtest@localhost>", Sender::Other, b"<r@partner.example>", External("r@partner.example")),
     // Completed with the default domain, here the postmaster's.
     form(b"<spamtest>", Sender::Ours, b"<r@partner.example>", External("r@partner.example")),
-    form(b"<a@@corp.example>", Sender::Nothing, b"<r@partner.example>", External("r@partner.example")),
+    form(b"<a@corp..example>", Sender::Nothing, b"<r@partner.example>", External("r@partner.example")),
     form(b"<>", Sender::Other, b"<r@corp.example>", Ours("r@corp.example")),
     // Two addresses in one, in either order.
     from_ours(b"<\"r@partner.example\"@corp.example>", Routed("\"r@partner.example\"@corp.example")),
@@ -123,8 +123,8 @@ const FORMS: &[Form] = &[
     from_ours(b"<r@192.0.2.1>", Nothing),
     from_ours(b"<r@[corp.example]>", Nothing),
     // White space, comments, missing brackets.
-    from_ours(b"<r(corp.example)@partner.example>", Nothing),
-    from_ours(b"<r@partner.example(corp.example)>", Nothing),
+    from_ours(b"<r(corp.example)@partner.example>", External("r@partner.example")),
+    from_ours(b"<r@partner.example(corp.example)>", External("r@partner.example")),
     from_ours(b"< r@partner.example>", External("r@partner.example")),
     from_ours(b"<r@corp.example >", Ours("r@corp.example")),
     from_ours(b"<r@corp.example\t>", Ours("r@corp.example")),

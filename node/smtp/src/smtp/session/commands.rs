@@ -30,23 +30,15 @@ impl Session {
         self.is_completed = false;
         let command = match Command::parse(line) {
             Ok(command) => command,
-            Err(error) => {
-                let config = &self.config;
-                match leniency::understand(
-                    line,
-                    error,
-                    config.leniencies,
-                    (&config.default_domain, config.completes_recipients),
-                ) {
-                    Ok(Understood { command, leniency }) => {
-                        self.act(Action::Note(Note::Lenient(leniency)));
-                        self.is_completed = !leniency::has_domain(line);
-                        command
-                    }
-                    Err("") => return self.handle_command_error(error),
-                    Err(fault) => return self.protocol_error(&error.reply().with_suffix(&format!("({fault})"))),
+            Err(error) => match leniency::understand(line, error, &self.config) {
+                Ok(Understood { command, leniency }) => {
+                    self.act(Action::Note(Note::Lenient(leniency)));
+                    self.is_completed = !leniency::has_domain(line);
+                    command
                 }
-            }
+                Err("") => return self.handle_command_error(error),
+                Err(fault) => return self.protocol_error(&error.reply().with_suffix(&format!("({fault})"))),
+            },
         };
         match command {
             // RFC 2920 §3.1: DATA is the last command of a group. Input that arrives before our reply could be mail

@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use crate::mail::ReversePath;
 use crate::smtp::{Leniencies, Mechanism};
 
 /// How `EHLO` announces the size limit (RFC 1870).
@@ -76,7 +77,7 @@ impl Offer {
     }
 
     /// RFC 6531 §3.1: `SMTPUTF8` requires `8BITMIME`.
-    pub(super) fn offers_smtp_utf8(&self) -> bool {
+    pub(in crate::smtp) fn offers_smtp_utf8(&self) -> bool {
         self.smtp_utf8 && self.eight_bit_mime
     }
 }
@@ -163,6 +164,8 @@ pub struct SessionConfig {
     pub default_domain: String,
     /// Whether it completes recipients too: only a domain that an administrator has named has their mailboxes.
     pub completes_recipients: bool,
+    /// The sender that the connector gives to each message. It also stands for a sender that cannot be read.
+    pub rewrite_sender: Option<ReversePath>,
     /// Whether the peer may use `XCLIENT`.
     pub xclient: bool,
     /// Whether each client line is reported as [`super::Action::TranscriptLine`], with secrets masked.
@@ -180,6 +183,7 @@ impl SessionConfig {
             session_id: String::new(),
             default_domain: fqdn.clone(),
             completes_recipients: false,
+            rewrite_sender: None,
             fqdn,
             banner: None,
             source_addr,
