@@ -7,7 +7,7 @@ use memchr::{memchr, memchr2};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LineEnd {
     CrLf,
-    /// LF alone.
+    /// LF alone, or after two CR.
     Lf,
 }
 
@@ -129,6 +129,14 @@ impl LineBuffer {
                 self.scanned = at;
                 return None;
             }
+            // A client that adds CR to each LF of lines that have one.
+            (b'\r', Some(b'\r')) if bare_lf && self.bytes.get(at + 2).is_none_or(|next| *next == b'\n') => {
+                if self.bytes.len() == at + 2 {
+                    self.scanned = at;
+                    return None;
+                }
+                (LineEnd::Lf, 3)
+            }
             (b'\n', _) if bare_lf => (LineEnd::Lf, 1),
             _ => return Some(Err(self.refuse(LineError::BareLineEnd))),
         };
@@ -182,6 +190,15 @@ mod tests {
             }
         }
         found
+    }
+
+    #[test]
+    fn two_cr_end_a_line_only_with_the_repair() {
+        for pieces in [&[&b"NOOP\r\r\n"[..]][..], &[b"NOOP\r", b"\r", b"\n"]] {
+            assert_eq!(lines(pieces, 20, true), [Ok("NOOP".to_owned())]);
+            assert_eq!(lines(pieces, 20, false), [Err(LineError::BareLineEnd)]);
+        }
+        assert_eq!(lines(&[b"NOOP\r\rRSET\r\n"], 20, true), [Err(LineError::BareLineEnd)]);
     }
 
     #[test]

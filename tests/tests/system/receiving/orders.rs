@@ -45,7 +45,6 @@ const HELLO: Do = Hear("250-");
 
 /// After each sequence the session must still answer `NOOP`, unless the last step closes it.
 const ORDERS: &[Order] = &[
-    order("MAIL before EHLO", &[MAIL, Hear("503 5.5.2 Send hello first")]),
     order("RCPT before EHLO", &[RCPT, Hear("503 5.5.2 Send hello first")]),
     order("DATA before EHLO", &[Say("DATA\r\n"), Hear("503 5.5.2 Send hello first")]),
     order("RCPT before MAIL", &[EHLO, HELLO, RCPT, Hear("503 5.5.2 Need mail command")]),
@@ -165,7 +164,7 @@ const ORDERS: &[Order] = &[
         ],
     ),
     order("commands behind QUIT", &[EHLO, HELLO, Say("QUIT\r\nMAIL FROM:<a@corp.example>\r\n"), Close(&["221 2.0.0"])]),
-    order("SIZE after HELO", &[Say("HELO d\r\nMAIL FROM:<a@corp.example> SIZE=10\r\n"), OK, Hear("555 5.5.4")]),
+    order("an unknown parameter", &[Say("HELO d\r\nMAIL FROM:<a@corp.example> X=10\r\n"), OK, Hear("555 5.5.4")]),
     order("a request of the web", &[Say("POST / HTTP/1.1\r\nMAIL FROM:<a@corp.example>\r\n"), Close(&["500 5.3.3"])]),
     order("TLS without STARTTLS", &[Say("\x16\x03\x01\x02\x00\x01\r\n"), Close(&["500 5.3.3"])]),
     order(

@@ -163,13 +163,10 @@ enum May {
 }
 
 /// The expected refusals of `MAIL` and `RCPT`. Both are `None` if the message is accepted.
-fn oracle(may: May, form: &Form, auth_is_offered: bool) -> (Option<&'static str>, Option<&'static str>) {
+fn oracle(may: May, form: &Form) -> (Option<&'static str>, Option<&'static str>) {
     const UNABLE: &str = "550 5.7.54 SMTP; Unable to relay recipient in non-accepted domain";
-    let claims = form.mail.windows(5).any(|five| five == b"AUTH=");
     let mail = match may {
         _ if form.sender == Sender::Nothing => Some("501 5.1.7"),
-        // A parameter of an extension that was not offered.
-        _ if claims && !auth_is_offered => Some("555 5.5.4"),
         May::Nothing(told) => Some(told),
         May::RelayAsUs if form.sender != Sender::Ours => Some("550 5.7.60 SMTP; Client does not have permissions"),
         May::WriteToUs | May::Relay | May::RelayAsUs => None,
@@ -190,7 +187,6 @@ struct Column {
     name: &'static str,
     may: May,
     wire: Wire,
-    auth_is_offered: bool,
 }
 
 impl Column {
@@ -213,8 +209,7 @@ impl Column {
     }
 
     fn say(&mut self, form: &Form, subject: &str) -> Result<Option<&'static str>> {
-        let offered = self.auth_is_offered && form.hello.starts_with("EHLO");
-        let (mail, rcpt) = oracle(self.may, form, offered);
+        let (mail, rcpt) = oracle(self.may, form);
         self.wire.expect_to(form.hello, "250")?;
         self.wire.send([b"MAIL FROM:", form.mail, b"\r\n"].concat())?;
         let told = self.wire.expect(mail.unwrap_or("250 2.1.0"))?;
@@ -278,15 +273,15 @@ impl Scene<'_> {
     fn columns(&self) -> Vec<Column> {
         const ANONYMOUS: May = May::Nothing("530 5.7.57 SMTP; Client was not authenticated to send anonymous mail");
         let (user, password) = (self.cluster.user.as_str(), self.cluster.password.as_str());
-        let column = |name, may, wire, auth_is_offered| Column { name, may, wire, auth_is_offered };
+        let column = |name, may, wire| Column { name, may, wire };
         let mut columns = vec![
-            column("stranger 25", May::WriteToUs, self.open("127.0.9.1", 25), false),
-            column("stranger 587", ANONYMOUS, self.open("127.0.9.2", 587), true),
-            column("stranger 465", ANONYMOUS, self.open("127.0.9.3", 465), true),
-            column("listed 25", May::Relay, self.open("127.0.31.1", 25), false),
+            column("stranger 25", May::WriteToUs, self.open("127.0.9.1", 25)),
+            column("stranger 587", ANONYMOUS, self.open("127.0.9.2", 587)),
+            column("stranger 465", ANONYMOUS, self.open("127.0.9.3", 465)),
+            column("listed 25", May::Relay, self.open("127.0.31.1", 25)),
             // Services are separate: devices listed on 25 have no rights on 587 and 465.
-            column("listed 587", ANONYMOUS, self.open("127.0.31.2", 587), true),
-            column("listed 465", ANONYMOUS, self.open("127.0.31.3", 465), true),
+            column("listed 587", ANONYMOUS, self.open("127.0.31.2", 587)),
+            column("listed 465", ANONYMOUS, self.open("127.0.31.3", 465)),
         ];
         let logins = [
             ("credential 25", "127.0.51.1", 25, "failed 25", "127.0.51.2"),
@@ -296,11 +291,11 @@ impl Scene<'_> {
         for (name, source, service, failed, failed_source) in logins {
             let mut wire = self.open(source, service);
             self.login(&mut wire, user, password, "235 2.7.0");
-            columns.push(column(name, May::RelayAsUs, wire, true));
+            columns.push(column(name, May::RelayAsUs, wire));
             let mut wire = self.open(failed_source, service);
             self.login(&mut wire, user, "wrong", "535 5.7.3");
             let may = if service == 25 { May::WriteToUs } else { ANONYMOUS };
-            columns.push(column(failed, may, wire, true));
+            columns.push(column(failed, may, wire));
         }
         columns
     }
@@ -343,15 +338,10 @@ fn relaying_matches_the_permission_table() {
     ctl("allowlist remove printers 127.0.32.1 --yes --reason gone");
     unlisted.expect_to("MAIL FROM:<a@corp.example>", "421 4.3.2").unwrap();
     assert!(unlisted.until_closed(Duration::from_secs(10)).is_some(), "the connection was opened for other rights");
-    columns.push(Column {
-        name: "revoked entry 25",
-        may: May::WriteToUs,
-        wire: scene.open("127.0.32.1", 25),
-        auth_is_offered: false,
-    });
+    columns.push(Column { name: "revoked entry 25", may: May::WriteToUs, wire: scene.open("127.0.32.1", 25) });
     for (name, wire) in leavers {
         let told = "530 5.7.57 SMTP; Client was not authenticated to send anonymous mail";
-        columns.push(Column { name, may: May::Nothing(told), wire, auth_is_offered: true });
+        columns.push(Column { name, may: May::Nothing(told), wire });
     }
 
     let count = columns.len();

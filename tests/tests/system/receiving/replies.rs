@@ -174,7 +174,7 @@ const REFUSALS: &[Refusal] = &[
     on_25(RELAY, &[EHLO], "STARTTLS now", "501 5.5.4 Invalid arguments"),
     Refusal { service: 465, ..on_25(STRANGER, &[EHLO], "STARTTLS", "503 5.5.1 TLS is already active") },
     // Sequence and syntax.
-    on_25(RELAY, &[], "MAIL FROM:<a@corp.example>", "503 5.5.2 Send hello first"),
+    on_25(STRICT, &[], "MAIL FROM:<a@corp.example>", "503 5.5.2 Send hello first"),
     on_25(RELAY, &[EHLO], "RCPT TO:<r@corp.example>", "503 5.5.2 Need mail command"),
     on_25(RELAY, &[EHLO, MAIL], "DATA", "503 5.5.2 Need rcpt command"),
     on_25(RELAY, &[EHLO, MAIL], "MAIL FROM:<a@corp.example>", "503 5.5.2 Sender already specified"),
@@ -194,7 +194,7 @@ const REFUSALS: &[Refusal] = &[
     on_25(STRICT, &[], "EHLO", "501 5.5.4 Invalid domain name"),
     on_25(STRICT, &[], "EHLO not..a.name", "501 5.5.4 Invalid domain name"),
     closing(on_25("127.0.71.11", &[], "EHLO printer", "501 5.5.4 Invalid domain name")),
-    on_25(RELAY, &[EHLO], "MAIL FROM:<a@@corp.example>", "501 5.1.7 Invalid address"),
+    on_25(RELAY, &[EHLO], "MAIL FROM:<a@corp..example>", "501 5.1.7 Invalid address"),
     on_25(RELAY, &[EHLO, MAIL], "RCPT TO:<r@@corp.example>", "501 5.1.3 Invalid address"),
     on_25(RELAY, &[EHLO, MAIL], "RCPT TO:<>", "501 5.1.3 Invalid address"),
     on_25(RELAY, &[EHLO], "MAIL FROM:<a@corp.example>\nRSET", "500 5.5.2 Lines must end with CRLF"),
@@ -587,7 +587,7 @@ fn messages(cluster: &TestCluster, scene: &Scene) {
     wire.expect_to("DATA", "354").unwrap();
     wire.send("Subject: two of three\r\n\r\nx\r\n.\r\n").unwrap();
     wire.expect("250 2.6.0").unwrap();
-    let mut wire = scene.open(RELAY, 25).unwrap();
+    let mut wire = scene.open(STRICT, 25).unwrap();
     wire.expect_to("EHLO device.example", "250").unwrap();
     wire.send(b"MAIL FROM:<a@b\xc3\xbccher.example>\r\n").unwrap();
     must(wire.reply(), "553 5.6.7 Address is not ASCII and SMTPUTF8 was not requested");

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use super::{Action, Awaiting, CloseReason, FaultDetail, Hello, Note, Probe, Session, SizeMode, TlsMode};
 use crate::mail::{BodyType, Domain, Reply, reply};
 use crate::smtp::command::{Command, CommandError, MailCommand, RcptCommand};
-use crate::smtp::leniency::{self, Understood};
+use crate::smtp::leniency::{self, Leniency, Understood};
 use crate::smtp::{Mechanism, xclient};
 
 /// The most keywords that [`Session::keywords`] returns.
@@ -28,7 +28,7 @@ impl Session {
 
     pub(super) fn handle_line(&mut self, line: &[u8]) {
         self.is_completed = false;
-        let command = match Command::parse(line) {
+        let mut command = match Command::parse(line) {
             Ok(command) => command,
             Err(error) => match leniency::understand(line, error, &self.config) {
                 Ok(Understood { command, leniency }) => {
@@ -51,6 +51,9 @@ impl Session {
                 return self.protocol_error(&reply::xclient_not_permitted());
             }
             _ => {}
+        }
+        if !self.config.strict_order && self.config.probe == Probe::No {
+            self.forgive_omissions(&mut command);
         }
         if let Some(refusal) = self.out_of_order(&command) {
             return self.protocol_error(&refusal);
@@ -79,6 +82,27 @@ impl Session {
                 self.send(&reply::closing());
                 self.close(CloseReason::Quit);
             }
+        }
+    }
+
+    /// Accepts `command` although the client has not prepared for it, as Postfix does.
+    fn forgive_omissions(&mut self, command: &mut Command) {
+        match command {
+            Command::Mail(mail) => {
+                // Its value is ignored anyway.
+                mail.auth = false;
+                if self.hello.is_none() && !self.config.require_ehlo_domain {
+                    self.hello = Some(Hello { name: String::new(), extended: false });
+                    self.act(Action::Note(Note::Lenient(Leniency::HeloWithoutDomain)));
+                }
+            }
+            Command::Rcpt(rcpt)
+                if rcpt.non_ascii && !self.protocol().smtp_utf8 && self.config.offer.offers_smtp_utf8() =>
+            {
+                rcpt.non_ascii = false;
+                self.act(Action::Note(Note::Lenient(Leniency::IncompleteAddress)));
+            }
+            _ => {}
         }
     }
 
@@ -151,13 +175,17 @@ impl Session {
             (mail.ret.is_some() || mail.envid.is_some(), offer.dsn),
             (mail.require_tls, offer.require_tls && self.tls_active),
         ];
-        let extended = self.is_extended();
-        used.into_iter().any(|(used, offered)| used && !(extended && offered))
+        used.into_iter().any(|(used, offered)| used && !(offered && self.takes_parameters()))
+    }
+
+    /// `HELO` offers none, and some clients send them all the same.
+    fn takes_parameters(&self) -> bool {
+        self.is_extended() || !self.config.strict_order
     }
 
     fn refused_parameters(&self, rcpt: &RcptCommand) -> Option<Reply> {
         let dsn = rcpt.notify.is_some() || rcpt.orcpt.is_some();
-        if dsn && !(self.is_extended() && self.config.offer.dsn) {
+        if dsn && !(self.takes_parameters() && self.config.offer.dsn) {
             return Some(reply::unsupported_parameter());
         }
         // RFC 6531 §3.5: non-ASCII addresses need `SMTPUTF8` on `MAIL`.

@@ -158,7 +158,7 @@ pub struct SessionConfig {
     pub require_ehlo_domain: bool,
     /// Client errors that the connector tolerates.
     pub leniencies: Leniencies,
-    /// Whether `AUTH` needs `EHLO`, and `MAIL` a second `EHLO` after `STARTTLS`, as the standards say.
+    /// Whether `MAIL` needs a greeting, also after `STARTTLS`, and `AUTH` and parameters need `EHLO`, as the standards say.
     pub strict_order: bool,
     /// Completes senders without a domain, such as `<root>`.
     pub default_domain: String,

@@ -70,7 +70,8 @@ fn requiretls_can_be_left_out() {
 
 #[test]
 fn parameter_not_offered_is_refused() {
-    let mut bare = config();
+    let strict = SessionConfig { strict_order: true, ..config() };
+    let mut bare = strict.clone();
     bare.offer = Offer { dsn: false, eight_bit_mime: false, smtp_utf8: false, size: SizeMode::Disabled, ..bare.offer };
     for parameter in
         ["RET=HDRS", "ENVID=x", "BODY=8BITMIME", "BODY=7BIT", "BODY=BINARYMIME", "SMTPUTF8", "SIZE=1", "AUTH=<>"]
@@ -79,7 +80,7 @@ fn parameter_not_offered_is_refused() {
         driven.say("EHLO x.test\r\n");
         let said = driven.say(&format!("MAIL FROM:<a@b.test> {parameter}\r\n"));
         assert_eq!(said, "555 5.5.4 Unsupported parameter [0A1B]\r\n", "{parameter}");
-        let mut old = Driven::new(config());
+        let mut old = Driven::new(strict.clone());
         old.say("HELO x.test\r\n");
         let said = old.say(&format!("MAIL FROM:<a@b.test> {parameter}\r\n"));
         assert_eq!(said, "555 5.5.4 Unsupported parameter [0A1B]\r\n", "{parameter} after HELO");
@@ -111,7 +112,6 @@ fn mail_parameters_reach_the_envelope() {
     // The next transaction starts without these parameters.
     driven.say("MAIL FROM:<a@b.test>\r\n");
     assert_eq!(driven.session.protocol().as_str(), "ESMTP");
-    assert!(driven.say("RCPT TO:<δ@d.test>\r\n").starts_with("553 5.6.7 Address is not ASCII"));
 }
 
 #[test]
