@@ -188,6 +188,20 @@ const REPLIES: &[KnownReply] = &[
     ),
     known(
         "501 5.1.3",
+        "Invalid address (it has no domain",
+        "The recipient has no domain.",
+        "No alias has this name, and the connector has no default domain.",
+        "posthousectl connector set NAME --default-domain DOMAIN",
+    ),
+    known(
+        "501 5.1.3",
+        "Invalid address (",
+        "The recipient's address is not in the standard form.",
+        "strict_syntax is on.",
+        "posthousectl connector set NAME --strict-syntax false",
+    ),
+    known(
+        "501 5.1.3",
         "",
         "The recipient's address is malformed.",
         "It must be user@domain. Two addresses in one command are refused, too.",
@@ -216,10 +230,17 @@ const REPLIES: &[KnownReply] = &[
     ),
     known(
         "501 5.1.7",
+        "Invalid address (",
+        "The sender's address is not in the standard form.",
+        "strict_syntax is on.",
+        "posthousectl connector set NAME --strict-syntax false",
+    ),
+    known(
+        "501 5.1.7",
         "",
         "The sender's address is malformed.",
-        "It must be user@domain. A strict connector also needs <> around it and no space before it.",
-        "Correct the sender in the client, or: posthousectl connector set NAME --strict-syntax false",
+        "It must be user@domain, unless the connector replaces all senders.",
+        "Correct the sender in the client, or: posthousectl connector set NAME --rewrite-sender ADDRESS --strict-syntax false",
     ),
     known(
         "501 5.5.2",
@@ -290,6 +311,13 @@ const REPLIES: &[KnownReply] = &[
         "A command came at the wrong time.",
         "The text after the code names it: a second login, TLS inside TLS, or a command between the parts of a message.",
         "See what the client sends: posthousectl log session --client-ip ADDRESS",
+    ),
+    known(
+        "503 5.5.2",
+        "Send hello first",
+        "The client did not greet with EHLO.",
+        "require_ehlo_domain or strict_syntax is on, or the client tried to log in first.",
+        "posthousectl connector set NAME --require-ehlo-domain false --strict-syntax false",
     ),
     known(
         "503 5.5.2",
@@ -391,17 +419,25 @@ const REPLIES: &[KnownReply] = &[
     ),
     known(
         "552 5.3.4",
+        "Header size",
+        "The header of the message is larger than the connector allows.",
+        "max_header_size is reached.",
+        "posthousectl connector set NAME --max-header-size 1MB",
+    ),
+    known(
+        "552 5.3.4",
         "",
-        "The message or its header is larger than the connector allows.",
-        "max_message_size or max_header_size is reached. Attachments grow by a third in a message (base64).",
+        "The message is larger than the connector allows.",
+        "max_message_size is reached. Attachments grow by a third in a message (base64).",
         "posthousectl connector set NAME --max-message-size 50MB",
     ),
     known(
         "553 5.6.7",
         "",
         "The address has characters such as ö.",
-        "The client must ask for SMTPUTF8 to use them.",
-        "Use an address of ASCII characters",
+        "They are not in UTF-8, or the connector is strict and the client did not ask for SMTPUTF8.",
+        "Use an address of ASCII characters. For a sender: posthousectl connector set NAME --rewrite-sender ADDRESS \
+         --strict-syntax false",
     ),
     known(
         "554 5.4.6",
@@ -421,7 +457,7 @@ const REPLIES: &[KnownReply] = &[
         "555 5.5.4",
         "",
         "MAIL FROM or RCPT TO has a parameter that was not offered.",
-        "The client said HELO, which offers none, or uses an extension that is switched off.",
+        "The extension is unknown or switched off, or the connector is strict and the client said HELO.",
         "See what it sends: posthousectl log session --client-ip ADDRESS",
     ),
 ];

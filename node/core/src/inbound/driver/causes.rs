@@ -22,7 +22,10 @@ impl Driver<'_> {
             (_, Some(FaultDetail::Mechanism { tried, offered, after_starttls })) => {
                 self.mechanism_cause(tried, &offered, &after_starttls)
             }
-            (Some(verb), Some(FaultDetail::Syntax(error))) => format!("{verb}: {error}"),
+            (Some(verb), Some(FaultDetail::Syntax { error, sent })) if sent.is_empty() => format!("{verb}: {error}"),
+            (Some(verb), Some(FaultDetail::Syntax { error, sent })) => {
+                format!("{verb}: {error}; the client sent {sent}")
+            }
             (Some(verb), None) => format!("{verb}: {said}"),
             (None, _) => format!("a line that is no SMTP command: {said}"),
         }

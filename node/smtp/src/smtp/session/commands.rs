@@ -36,8 +36,11 @@ impl Session {
                     self.is_completed = !leniency::has_domain(line);
                     command
                 }
-                Err("") => return self.handle_command_error(error),
-                Err(fault) => return self.protocol_error(&error.reply().with_suffix(&format!("({fault})"))),
+                Err("") => return self.handle_command_error(error, line),
+                Err(fault) => {
+                    let reply = error.reply().with_suffix(&format!("({fault})"));
+                    return self.refuse_command(&reply, Some(FaultDetail::syntax(error, line)));
+                }
             },
         };
         match command {
@@ -59,8 +62,8 @@ impl Session {
             return self.protocol_error(&refusal);
         }
         match command {
-            Command::Helo(name) => self.handle_hello(name, false),
-            Command::Ehlo(name) => self.handle_hello(name, true),
+            Command::Helo(name) => self.handle_hello(name, false, line),
+            Command::Ehlo(name) => self.handle_hello(name, true, line),
             Command::Mail(mail) => self.handle_mail_command(mail),
             Command::Rcpt(rcpt) => self.handle_rcpt_command(rcpt),
             Command::Data => self.handle_data_command(),
@@ -106,7 +109,7 @@ impl Session {
         }
     }
 
-    fn handle_command_error(&mut self, error: CommandError) {
+    fn handle_command_error(&mut self, error: CommandError, line: &[u8]) {
         match error {
             CommandError::NotSmtp => {
                 self.send(&error.reply());
@@ -114,10 +117,11 @@ impl Session {
             }
             CommandError::ChunkSize => self.unknown_chunk_length(),
             CommandError::DomainName | CommandError::DomainMissing { .. } if self.config.require_ehlo_domain => {
+                self.note_fault(&error.reply(), Some(FaultDetail::syntax(error, line)));
                 self.send(&error.reply());
                 self.close(CloseReason::EhloDomain);
             }
-            _ => self.refuse_command(&error.reply(), Some(FaultDetail::Syntax(error))),
+            _ => self.refuse_command(&error.reply(), Some(FaultDetail::syntax(error, line))),
         }
     }
 
@@ -196,10 +200,10 @@ impl Session {
         self.config.tls == TlsMode::Required && !self.tls_active
     }
 
-    fn handle_hello(&mut self, name: String, extended: bool) {
+    fn handle_hello(&mut self, name: String, extended: bool, line: &[u8]) {
         let is_qualified = |domain: Domain| !domain.is_literal() && !domain.is_single_label();
         if self.config.require_ehlo_domain && !Domain::parse(&name).is_ok_and(is_qualified) {
-            return self.handle_command_error(CommandError::DomainName);
+            return self.handle_command_error(CommandError::DomainName, line);
         }
         // RFC 5321 §4.1.4: a second EHLO clears what RSET clears.
         self.abandon_transaction();

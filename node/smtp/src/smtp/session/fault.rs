@@ -1,5 +1,5 @@
-//! What was wrong with a refused command, for the record of refusals. A fault never has text of the client, which could
-//! be a password.
+//! What was wrong with a refused command, for the record of refusals. Of the client's text, a fault has only names and
+//! addresses, because any other line could be a password.
 
 use super::Session;
 use crate::mail::Reply;
@@ -8,6 +8,7 @@ use crate::smtp::command::CommandError;
 
 /// Faults that wait for the driver; a client can pipeline many bad commands.
 const FAULTS_MAX: usize = 8;
+const SENT_CHARS_MAX: usize = 150;
 const VERBS: [&str; 14] = [
     "EHLO", "HELO", "MAIL", "RCPT", "DATA", "BDAT", "AUTH", "STARTTLS", "RSET", "NOOP", "VRFY", "EXPN", "QUIT",
     "XCLIENT",
@@ -28,7 +29,11 @@ pub struct Fault {
 /// See [`Fault`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FaultDetail {
-    Syntax(CommandError),
+    Syntax {
+        error: CommandError,
+        /// The line in printable form, if it is a greeting or has a path; else empty.
+        sent: String,
+    },
     /// `AUTH` with a mechanism that is not offered.
     Mechanism {
         /// `None`: it has no name that we know.
@@ -37,6 +42,15 @@ pub enum FaultDetail {
         /// Those that `STARTTLS` would add.
         after_starttls: Vec<Mechanism>,
     },
+}
+
+impl FaultDetail {
+    pub(super) fn syntax(error: CommandError, line: &[u8]) -> Self {
+        let is_quoted = matches!(LineStart::of(line).verb(), Some("EHLO" | "HELO" | "MAIL" | "RCPT"));
+        let text = String::from_utf8_lossy(if is_quoted { line } else { b"" });
+        let printable = |c: char| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c };
+        Self::Syntax { error, sent: text.chars().take(SENT_CHARS_MAX).map(printable).collect() }
+    }
 }
 
 /// The first octets of a line, enough for its verb.
