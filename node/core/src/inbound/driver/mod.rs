@@ -29,7 +29,7 @@ use posthouse_runtime::turns::{STEP, copy_cost};
 use posthouse_runtime::wake::when_woken;
 use posthouse_smtp::mail::{Envelope, ReversePath, reply};
 use posthouse_smtp::smtp::Mechanism;
-use posthouse_smtp::smtp::session::{Action, OUTPUT_MAX, Probe, Session, SessionConfig, TlsMode, Verdict};
+use posthouse_smtp::smtp::session::{Action, CloseReason, OUTPUT_MAX, Probe, Session, SessionConfig, TlsMode, Verdict};
 use posthouse_storage::spool::Append;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -61,6 +61,9 @@ const REPLIES_KEPT: usize = 512;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The same after an administrator has ended the session. A pending `250` is still sent.
 const KILLED_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Many clients check the names of a certificate only when the handshake is complete.
+const LEFT_AFTER_HANDSHAKE: &str = "the client left after the handshake: the certificate may lack the name that the client \
+                                    uses, or the client only monitors it";
 /// How often a session that sends messages records the use of its range and credential.
 pub(super) const SEEN_INTERVAL_MS: i64 = 60_000;
 
@@ -319,6 +322,10 @@ impl Driver<'_> {
                     Action::Close { reason } => {
                         self.list_state(session);
                         self.closed(reason, session.messages());
+                        if session.is_silent_in_tls() && matches!(reason, CloseReason::Quit | CloseReason::Disconnected)
+                        {
+                            self.handshake_failed(&[], &LEFT_AFTER_HANDSHAKE.into(), false);
+                        }
                         return LoopExit::Closed(replies);
                     }
                     other => {

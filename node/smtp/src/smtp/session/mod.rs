@@ -94,6 +94,8 @@ pub struct Session {
     auth_seen: bool,
     /// Whether commands that end in LF alone were reported.
     bare_lf_noted: bool,
+    /// Since the last TLS handshake, or the start, the client has sent a line other than `QUIT`.
+    has_spoken: bool,
     protocol_errors: u32,
     /// Of the current command.
     line_start: LineStart,
@@ -180,6 +182,12 @@ impl Session {
         }
     }
 
+    /// Whether the client has sent nothing but `QUIT` inside TLS.
+    #[must_use]
+    pub fn is_silent_in_tls(&self) -> bool {
+        self.tls_active && !self.has_spoken
+    }
+
     /// Whether a mail transaction is open, or its `MAIL` is being checked.
     #[must_use]
     pub fn in_transaction(&self) -> bool {
@@ -261,6 +269,7 @@ impl Session {
             shutting_down: false,
             auth_seen: false,
             bare_lf_noted: false,
+            has_spoken: false,
             protocol_errors: 0,
             line_start: LineStart::default(),
             faults: VecDeque::new(),
@@ -302,6 +311,7 @@ impl Session {
         if matches!(self.awaiting, Some(Awaiting::Tls)) {
             self.awaiting = None;
             self.tls_active = true;
+            self.has_spoken = false;
             // §4.2 also says that the client should send `EHLO` again, and some do not.
             let needs_hello = self.config.strict_order || self.config.require_ehlo_domain;
             let greeted = self.hello.take().filter(|_| !needs_hello);
@@ -483,6 +493,7 @@ impl Session {
         // An unreadable line may have been `AUTH`; the next line is then a secret.
         self.auth_seen |= read.is_err();
         self.note_line_end(read);
+        self.has_spoken |= !line.eq_ignore_ascii_case(b"QUIT");
         match read {
             Ok(_) => {
                 self.record_line(&line);
