@@ -10,7 +10,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 use x509_parser::asn1_rs::{BmpString, Tag};
 use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, GeneralName, X509Certificate, X509Name};
@@ -109,12 +109,12 @@ pub fn roots(ca_pem: &str) -> Result<RootCertStore, TlsError> {
 /// Reads and verifies the chain that a device presented, at `now_ms`. `None` if the certificate cannot be read.
 #[must_use]
 pub fn judge(chain: &[CertificateDer<'_>], ca_pem: &str, now_ms: i64) -> Option<ClientCertificate> {
-    let (leaf, intermediates) = chain.split_first()?;
+    let leaf = chain.first()?;
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
     let mut certificate = ClientCertificate {
         fingerprint: sha256(leaf),
         subject: name(parsed.subject()).filter(|name| !name.is_empty()),
-        is_trusted: is_trusted(leaf, intermediates, ca_pem, now_ms),
+        is_trusted: distrust(chain, ca_pem, now_ms).is_none(),
         ..ClientCertificate::default()
     };
     if let Ok(Some(extension)) = parsed.subject_alternative_name() {
@@ -150,13 +150,29 @@ fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     }
 }
 
-fn is_trusted(leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>], ca_pem: &str, now_ms: i64) -> bool {
-    let Ok(roots) = roots(ca_pem) else { return false };
-    let Ok(verifier) = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build() else {
-        return false;
+/// Why the chain that a device presented proves none of its names; `None` if it does.
+#[must_use]
+pub fn distrust(chain: &[CertificateDer<'_>], ca_pem: &str, now_ms: i64) -> Option<&'static str> {
+    let verifier =
+        roots(ca_pem).ok().map(|roots| WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()));
+    let (Some(Ok(verifier)), Some((leaf, intermediates))) = (verifier.map(|one| one.build()), chain.split_first())
+    else {
+        return Some("no CA for clients is set with tls client-ca");
     };
     let now = std::time::Duration::from_millis(u64::try_from(now_ms).unwrap_or(0));
-    verifier.verify_client_cert(leaf, intermediates, UnixTime::since_unix_epoch(now)).is_ok()
+    let error = verifier.verify_client_cert(leaf, intermediates, UnixTime::since_unix_epoch(now)).err()?;
+    let rustls::Error::InvalidCertificate(error) = error else { return Some("it cannot be verified") };
+    Some(match error {
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => "it has expired",
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => "it is not valid yet",
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            "it is not for clients, because its extended key usage lacks clientAuth"
+        }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "it is from another CA than that of tls client-ca"
+        }
+        _ => "it cannot be verified",
+    })
 }
 
 fn sha256(bytes: &[u8]) -> [u8; 32] {

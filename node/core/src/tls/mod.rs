@@ -28,7 +28,9 @@ use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
-pub use client_certificate::{judge as judge_client_certificate, roots as client_authorities};
+pub use client_certificate::{
+    distrust as distrust_client_certificate, judge as judge_client_certificate, roots as client_authorities,
+};
 pub use client_hello::{HELLO_BYTES_MAX, Hello, OfferedVersion};
 pub use device::{DeviceTls, Wanted, certificate_without_sni, certified_key};
 pub use end_point::server_end_point;

@@ -290,6 +290,13 @@ fn a_devices_certificate_is_asked_for_only_where_it_counts_and_judged_afterwards
         CertificateDer::pem_slice_iter(server.chain_pem.as_bytes()).map(|der| der.unwrap()).collect();
     let judged = judge_client_certificate(&server_only, &ca, now_ms).unwrap();
     assert!(!judged.is_trusted, "a server's certificate is not a client's");
+    let foreign: Vec<_> =
+        CertificateDer::pem_slice_iter(foreign.chain_pem.as_bytes()).map(|der| der.unwrap()).collect();
+    for (chain, at_ms, why) in
+        [(&chain, later, "expired"), (&server_only, now_ms, "clientAuth"), (&foreign, now_ms, "another CA")]
+    {
+        assert!(distrust_client_certificate(chain, &ca, at_ms).unwrap().contains(why), "{why}");
+    }
 }
 
 #[test]

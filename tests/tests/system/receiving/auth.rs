@@ -193,6 +193,9 @@ fn scram_and_client_certificates_work_if_offered() {
         done
         openssl req -x509 -newkey rsa:2048 -nodes -days 30 -subj '/O=Corp/CN=printer7' \\
           -addext 'subjectAltName=DNS:printer7.corp.example' -keyout forged.key -out forged.crt
+        cp printer7.key server.key
+        sed s/clientAuth/serverAuth/ printer7.ext > server.ext
+        openssl x509 -req -in printer7.csr -CA ca.crt -CAkey ca.key -days 30 -extfile server.ext -out server.crt
         openssl req -newkey rsa:2048 -nodes -subj /CN=printer17 -keyout factory.key -out factory.csr
         openssl x509 -req -in factory.csr -signkey factory.key -days 30 -out factory.crt
         openssl x509 -in factory.crt -outform DER | sha256sum | cut -d' ' -f1 > factory.sha256";
@@ -219,11 +222,20 @@ fn scram_and_client_certificates_work_if_offered() {
     assert!(heard.last().starts_with("250 2.1.5"), "its certificate alone lets it relay: {heard:?}");
     let heard = with("printer7", &["EHLO d.example", "AUTH EXTERNAL =", "MAIL FROM:<boss@other.example>"]);
     assert!(heard.replies[4].starts_with(OK) && heard.last().starts_with("550 5.7.60"), "{heard:?}");
-    for stranger in ["stranger", "forged"] {
+    for stranger in ["stranger", "forged", "server"] {
         let heard = with(stranger, &mail[..2]);
         assert!(!heard.replies[3].contains("EXTERNAL"), "{stranger}: {heard:?}");
         assert!(heard.last().starts_with("530 5.7.57"), "{stranger}: {heard:?}");
     }
+    let listed =
+        ctl.until_it_says("session refused -o wide", "printer7.corp.example did not count: it is not for clients");
+    let fix =
+        listed.split_once("it is not for clients").and_then(|(_, rest)| rest.split_once(" accepts it")).unwrap().0;
+    let fix = fix[fix.find("credential").unwrap()..].replace("USER", "app").replace("SENDER", "scan@corp.example");
+    ctl.ok(&Vec::from_iter(fix.split(' ')));
+    until(Duration::from_secs(20), "the fix works", || {
+        with("server", &mail).last().starts_with("250 2.1.5").then_some(())
+    });
     // A proxy's certificate does not authenticate the client that it forwards, whichever is announced first.
     let proxy = |mode: &Talk, steps: &[&str]| {
         let cert = Some((file("printer7.crt"), file("printer7.key")));

@@ -84,6 +84,9 @@ impl Driver<'_> {
 
     /// The cause of a decision. A login lacks a sender of its own, and not a right of the connector.
     pub(super) fn decision_cause(&self, reason: Reason) -> String {
+        if let (None, Some(ignored)) = (&self.user, &self.ignored_certificate) {
+            return format!("{reason}; {ignored}");
+        }
         let (Reason::SenderNeeds(_) | Reason::NullSenderOfCredential, Some(user)) = (reason, &self.user) else {
             return reason.to_string();
         };

@@ -20,7 +20,7 @@ use crate::inbound::authenticate::{Login, NOT_USABLE, WRONG_LOGIN};
 use crate::inbound::metrics_names::AUTH;
 use crate::inbound::policy::{self, SessionAuth};
 use crate::records::refusals::{Refusal, RefusalKind};
-use crate::tls::{FailureCause, Hello, judge_client_certificate};
+use crate::tls::{FailureCause, Hello, distrust_client_certificate, judge_client_certificate};
 
 /// State of a SCRAM exchange while the client's next message is awaited.
 pub(super) enum Scram {
@@ -205,6 +205,8 @@ impl Driver<'_> {
                     fingerprint = %CertificatePattern::Fingerprint(shown.fingerprint),
                     "no credential knows the client's certificate"
                 );
+                let why = distrust_client_certificate(chain, &view.state.settings.client_ca_pem, now_ms);
+                self.ignored_certificate = Some(ignored(&shown, why.unwrap_or("no credential has one of its names")));
                 return None;
             }
             (Some(one), Some(other)) => {
@@ -324,4 +326,13 @@ fn refused(error: ScramError) -> Result<AuthOutcome, &'static str> {
         ScramError::Binding => Err("channel binding does not match"),
         ScramError::Proof => Err(WRONG_LOGIN),
     }
+}
+
+/// Names a certificate that stands for no login, and how to accept it all the same.
+fn ignored(shown: &ClientCertificate, why: &str) -> Box<str> {
+    let subject = || shown.subject.as_ref().map(ToString::to_string);
+    let name = shown.dns_names.first().cloned().or_else(subject).unwrap_or_default();
+    let fingerprint = CertificatePattern::Fingerprint(shown.fingerprint);
+    let fix = format!("credential create USER --sender SENDER --certificate {fingerprint} accepts it");
+    format!("the client's certificate {name:.60} did not count: {why}. {fix}").into()
 }

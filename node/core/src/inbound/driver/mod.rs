@@ -98,6 +98,7 @@ pub(super) async fn session(shared: &Arc<Shared>, tcp: TcpStream, rest: Vec<u8>,
         account: None,
         certificate_user: None,
         shown: None,
+        ignored_certificate: None,
         binding: Binding::default(),
         scram: None,
         tls: None,
@@ -151,6 +152,7 @@ pub(super) async fn probe(shared: &Arc<Shared>, tcp: TcpStream, by: PeerInfo, im
         account: None,
         certificate_user: None,
         shown: None,
+        ignored_certificate: None,
         binding: Binding::default(),
         scram: None,
         tls: None,
@@ -197,6 +199,8 @@ pub(super) struct Driver<'a> {
     certificate_user: Option<String>,
     /// The client's certificate.
     shown: Option<Shown>,
+    /// Why a certificate that the client has shown stands for no login.
+    ignored_certificate: Option<Box<str>>,
     /// Channel binding of the TLS connection, for SCRAM-SHA-256-PLUS.
     binding: Binding,
     scram: Option<Scram>,
