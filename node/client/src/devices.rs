@@ -32,7 +32,9 @@ pub fn refusal_in_words(refusal: &Refusal) -> String {
         _ if is("451 5.7.3") => "Must use encryption (TLS)".to_owned(),
         _ if is("552 5.3.4") => "The message is too large".to_owned(),
         _ => match replies::reply(reply) {
-            Some(known) if cause.is_empty() || kind != "connection" => known.what.trim_end_matches('.').to_owned(),
+            Some(known) if cause.is_empty() || kind != "connection" || is_about_limit(refusal) => {
+                known.what.trim_end_matches('.').to_owned()
+            }
             _ if cause.is_empty() => reply.clone(),
             _ => format!("Refused: {cause}"),
         },
@@ -43,6 +45,12 @@ pub fn refusal_in_words(refusal: &Refusal) -> String {
 pub fn is_about_address(refusal: &Refusal) -> bool {
     let lacks_right = ["550 5.7.54", "530 5.7.57"].iter().any(|codes| refusal.reply.starts_with(codes));
     refusal.user.is_empty() && (lacks_right || has_reply(refusal, &reply::service_not_available()))
+}
+
+/// Whether the device has met a limit of its connector, while its other messages pass.
+pub fn is_about_limit(refusal: &Refusal) -> bool {
+    let codes = ["421 4.3.2 The maximum number", "421 4.4.2", "452 4.5.3", "552 5.3.4"];
+    codes.iter().any(|codes| refusal.reply.starts_with(codes))
 }
 
 /// Whether the client got this reply, where several replies have the same codes. Sessions add to its text.

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
-use posthouse_client::devices::{attempt, is_about_address};
+use posthouse_client::devices::{attempt, is_about_address, is_about_limit};
 use posthouse_core::records::devices::{DAYS, Device};
 use posthouse_policy::connector::{OverQuota, RemoteIpRange, SMTP_PORT};
 use posthouse_policy::limits::QuotaAccount;
@@ -247,11 +247,11 @@ fn on_days(counts: &[u32], first: i32, day: i32) -> impl Iterator<Item = u32> {
     (0..DAYS).map(move |ago| at(ago).and_then(|at| counts.get(at)).copied().unwrap_or(0))
 }
 
-/// A later message ends it, unless that only went to other recipients by the same connector.
+/// A later message ends it, unless that only went to other recipients, or was within a limit, by the same connector.
 fn is_refused(device: &v1::Device, since: &str) -> bool {
     device.last_refusal.as_ref().is_some_and(|refusal| {
-        let may_last =
-            !refusal.recipient.is_empty() && (&refusal.connector, &refusal.user) == (&device.connector, &device.user);
+        let was_recipient = !refusal.recipient.is_empty() && refusal.user == device.user;
+        let may_last = (was_recipient || is_about_limit(refusal)) && refusal.connector == device.connector;
         refusal.time.as_str() >= since && (refusal.time >= device.last_sent || may_last)
     })
 }
