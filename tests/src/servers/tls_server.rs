@@ -71,13 +71,24 @@ impl TlsServer {
     }
 
     fn made(dir: &Path, file: &str, names: &str, authority: Option<&TestAuthority>, ends_in_secs: Option<i64>) -> Self {
-        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let [certificate, key] = ["crt", "key"].map(|end| dir.join(format!("{file}.{end}")));
         let names = format!("subjectAltName={names}");
         let own = ["-subj", "/CN=provider.example", "-addext", &names, "-addext", "basicConstraints=critical,CA:FALSE"];
         let signer = authority.map(|one| [&one.certificate, &one.key].map(|file| file.to_str().unwrap()));
         let signed = signer.map(|[certificate, key]| ["-CA", certificate, "-CAkey", key]);
         make(&[&own[..], signed.as_ref().map_or(&[], |args| &args[..])].concat(), [&certificate, &key], ends_in_secs);
+        Self::of(certificate, key)
+    }
+
+    /// Makes a certificate for provider.example as `openssl req -x509` does with these further arguments.
+    pub fn as_openssl_makes(dir: &Path, file: &str, args: &[&str]) -> Self {
+        let [certificate, key] = ["crt", "key"].map(|end| dir.join(format!("{file}.{end}")));
+        make(&[&["-subj", "/CN=provider.example"], args].concat(), [&certificate, &key], None);
+        Self::of(certificate, key)
+    }
+
+    fn of(certificate: PathBuf, key: PathBuf) -> Self {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let chain = vec![CertificateDer::from_pem_file(&certificate).unwrap()];
         let private_key = PrivateKeyDer::from_pem_file(&key).unwrap();
         let config = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, private_key).unwrap();

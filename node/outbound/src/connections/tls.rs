@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use posthouse_policy::route::{SendConnector, SendTls};
 use posthouse_runtime::certificate_rule::{CertificateRule, ServerChain, client_config};
-use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 
@@ -88,8 +89,7 @@ impl TlsConfigs {
         if let Some(known) = built.get(&key) {
             return Ok(Arc::clone(known));
         }
-        let mut config =
-            if is_verified { self.verified(route, Vec::new())? } else { ClientConfig::clone(&self.unverified) };
+        let mut config = if is_verified { self.verified(route)? } else { ClientConfig::clone(&self.unverified) };
         if let Some(certificate) = certificate {
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certificate));
             // A clone shares its session cache, and a resumed session keeps the client certificate with which it began.
@@ -122,14 +122,15 @@ impl TlsConfigs {
         Ok(Arc::new(config))
     }
 
-    /// The configuration for a directory. A server may also show a certificate of `tls_ca` itself, whatever it has:
-    /// controllers often have certificates that the standard rules refuse.
+    /// The configuration for a directory.
     pub(crate) fn directory(&self, tls_ca: &str) -> Result<Arc<ClientConfig>, String> {
         let trust = SendConnector { tls_ca_pem: tls_ca.to_owned(), ..SendConnector::default() };
-        self.verified(&trust, CertificateDer::pem_slice_iter(tls_ca.as_bytes()).flatten().collect()).map(Arc::new)
+        self.verified(&trust).map(Arc::new)
     }
 
-    fn verified(&self, route: &SendConnector, pinned: Vec<CertificateDer<'static>>) -> Result<ClientConfig, String> {
+    /// A server may also show a certificate of the route's `tls_ca` itself, whatever it has: servers of a site often have
+    /// certificates that the standard rules refuse.
+    fn verified(&self, route: &SendConnector) -> Result<ClientConfig, String> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let roots = if route.tls_ca_pem.is_empty() { Arc::clone(&self.roots) } else { Arc::new(authorities(route)?) };
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider)
@@ -140,6 +141,7 @@ impl TlsConfigs {
             .iter()
             .map(|name| ServerName::try_from(name.clone()).map_err(|error| format!("{name}: {error}")))
             .collect::<Result<Vec<_>, _>>()?;
+        let pinned = CertificateDer::pem_slice_iter(route.tls_ca_pem.as_bytes()).flatten().collect();
         let rule = Arc::new(NamesOfRoute { verifier, names, pinned });
         client_config(rule, rustls::DEFAULT_VERSIONS).map_err(|error| error.to_string())
     }
@@ -164,14 +166,15 @@ struct NamesOfRoute {
     verifier: Arc<WebPkiServerVerifier>,
     /// One of these must match; if empty, the next hop's name.
     names: Vec<ServerName<'static>>,
-    /// These certificates are accepted as they are.
+    /// These certificates are accepted as they are, if they have one of `names` or there are none.
     pinned: Vec<CertificateDer<'static>>,
 }
 
 impl CertificateRule for NamesOfRoute {
     fn check(&self, shown: &ServerChain<'_>) -> Result<(), rustls::Error> {
         if self.pinned.iter().any(|one| one == shown.end_entity) {
-            return Ok(());
+            let has_name = |name| verify_server_name(&ParsedCertificate::try_from(shown.end_entity)?, name);
+            return self.names.iter().map(has_name).reduce(Result::or).unwrap_or(Ok(()));
         }
         let mut last = None;
         for name in &self.names {

@@ -430,10 +430,15 @@ async fn scram_login_needs_the_right_password() {
 #[tokio::test]
 async fn route_may_set_tls_authorities_and_names() {
     let scope = Scope::new();
-    let made = rcgen::generate_simple_self_signed(vec!["mx.partner.example".to_owned()]).unwrap();
-    let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+    let mut authority = rcgen::CertificateParams::default();
+    authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    authority.distinguished_name.push(rcgen::DnType::CommonName, "Partner CA");
+    let authority = rcgen::CertifiedIssuer::self_signed(authority, rcgen::KeyPair::generate().unwrap()).unwrap();
+    let key = rcgen::KeyPair::generate().unwrap();
+    let own = rcgen::CertificateParams::new(["mx.partner.example".to_owned()]).unwrap();
+    let own = own.signed_by(&key, &authority).unwrap();
     let server = ServerConfig::builder().with_no_client_auth();
-    let server = server.with_single_cert(vec![made.cert.der().clone()], key.into()).unwrap();
+    let server = server.with_single_cert(vec![own.der().clone()], key.into()).unwrap();
     let hop = FakeNextHop::start(
         &scope,
         FakeReplies { ehlo: EHLO_TLS, tls: Some(Arc::new(server)), ..FakeReplies::default() },
@@ -445,9 +450,12 @@ async fn route_may_set_tls_authorities_and_names() {
     for (pem, tls_names, trusted) in [
         ("", &[][..], false),
         ("", &["mx.partner.example"], false),
-        (&*made.cert.pem(), &[], false),
-        (&*made.cert.pem(), &["other.example"], false),
-        (&*made.cert.pem(), &["other.example", "mx.partner.example"], true),
+        (&*authority.pem(), &[], false),
+        (&*authority.pem(), &["other.example"], false),
+        (&*authority.pem(), &["other.example", "mx.partner.example"], true),
+        (&*own.pem(), &[], true),
+        (&*own.pem(), &["other.example"], false),
+        (&*own.pem(), &["other.example", "mx.partner.example"], true),
         ("-----BEGIN CERTIFICATE-----\nnonsense\n-----END CERTIFICATE-----\n", &["mx.partner.example"], false),
     ] {
         (route.tls_ca_pem, route.tls_names) = (pem.to_owned(), names(tls_names));

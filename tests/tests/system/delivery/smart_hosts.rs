@@ -2,13 +2,13 @@
 //! test, and has the providers' names with addresses on loopback.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::servers::name_server::{self, Fact};
 use posthouse_tests::servers::scripted_host::ScriptedHost;
-use posthouse_tests::servers::tls_server::TlsServer;
+use posthouse_tests::servers::tls_server::{Talk, TlsServer};
 use posthouse_tests::{Device, Outcome, Proc, TestCluster, claims, free_port, needs, until};
 
 const SOON: Duration = Duration::from_secs(30);
@@ -45,6 +45,7 @@ fn smart_hosts_on_one_cluster() {
         a_connector_gets_the_host_of_its_domain,
         amazon_ses_gets_one_signature,
         old_tls_is_named_with_what_is_needed,
+        a_certificate_of_the_ca_file_is_trusted,
         google_gets_a_name_of_the_customer,
     }
 }
@@ -176,6 +177,28 @@ fn old_tls_is_named_with_what_is_needed(cluster: &mut TestCluster) {
             assert!(said.contains("TLS handshake failed") && said.contains("TLS 1.2 with ECDHE and AES-GCM"), "{said}");
             assert_eq!(said.contains("in clear text"), tls == "opportunistic", "{said}");
         }
+    }
+}
+
+fn a_certificate_of_the_ca_file_is_trusted(cluster: &mut TestCluster) {
+    let other = TlsServer::as_openssl_makes(cluster.path(), "other", &[]).certificate;
+    for (name, args) in [("ca", &["-addext", "subjectAltName=IP:127.0.0.1"][..]), ("cn", &[]), ("sha1", &["-sha1"])] {
+        let server = TlsServer::as_openssl_makes(cluster.path(), name, args);
+        let (listener, own) = (TcpListener::bind(local()).unwrap(), server.certificate.clone());
+        let add = format!("route add {name}.example --to {} --tls-on-connect yes", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten().map(|stream| server.accept(stream)) {
+                let mut reply = "220 hub.example";
+                while stream.say(reply).is_ok() && stream.line().is_ok() {
+                    reply = "250 ok";
+                }
+            }
+        });
+        let test = format!("route test a@{name}.example --connect");
+        cluster.ctl.says(&format!("{add} --tls verified --tls-ca-file {}", other.display()), 0, &[]);
+        cluster.ctl.says(&test, 1, &["certificate"]);
+        cluster.ctl.says(&format!("route set {name}.example --tls-ca-file {}", own.display()), 0, &[]);
+        cluster.ctl.says(&test, 0, &[]);
     }
 }
 
