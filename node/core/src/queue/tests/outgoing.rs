@@ -76,7 +76,7 @@ async fn what_the_next_hop_gets_is_signed() {
             let size = format!(" SIZE={}", taken.len());
             assert!(index == 1 || mail.as_ref().unwrap().contains(&size), "{mail:?} has not{size}");
         }
-        assert_eq!(String::from_utf8_lossy(&hop.taken()[0].data).contains("Gr=C3=BC"), ehlo == WITHOUT_8BITMIME);
+        assert_eq!(String::from_utf8_lossy(&hop.taken()[0].data).contains("Gr\u{fc}"), ehlo == WITH_8BITMIME);
         test.stop().await;
     }
     scope.end();

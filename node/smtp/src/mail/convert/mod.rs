@@ -8,6 +8,7 @@
 mod encoders;
 mod fields;
 mod form;
+mod octets;
 mod parameters;
 mod sections;
 mod survey;
@@ -68,6 +69,8 @@ struct SectionChange {
     /// Why its text is encoded.
     text: Causes,
     is_eight_bit: bool,
+    is_utf8: bool,
+    is_shorter_in_base64: bool,
     /// What happens to its header.
     encodes_utf8: bool,
     folds: bool,

@@ -4,6 +4,7 @@ use memchr::memchr3;
 
 use super::fields::has_utf8;
 use super::form::{LINE_BYTES_MAX, has_long_line};
+use super::octets::Octets;
 use super::sections::{Content, End, Section, Sections, Visitor};
 use super::{Causes, ConvertError, Plan, SectionChange, Transport};
 use crate::mail::header_fields::{fields, is_signed};
@@ -31,6 +32,8 @@ struct Findings {
     change: SectionChange,
     causes: Causes,
     column: usize,
+    /// Counted only for text, which has a choice of encodings.
+    octets: Octets,
 }
 
 impl Survey {
@@ -75,6 +78,7 @@ impl Visitor for Findings {
         let folds = !transport.binary && has_long_line(header);
         self.change = SectionChange { encodes_utf8, folds, ..SectionChange::default() };
         (self.causes, self.column) = (Causes::default(), 0);
+        self.octets = Octets::default();
         let mut lines = header.split_inclusive(|byte| *byte == b'\n');
         if !transport.binary && lines.any(|line| is_binary(line.strip_suffix(b"\r\n").unwrap_or(line))) {
             self.error = Some(ConvertError::Binary);
@@ -86,10 +90,14 @@ impl Visitor for Findings {
         self.causes.long_line |= self.column > LINE_BYTES_MAX;
         self.causes.binary = self.causes.binary || (self.plan.transport.was_binary && is_binary(text));
         self.change.is_eight_bit = self.change.is_eight_bit || !text.is_ascii();
+        if self.content == Content::Text {
+            self.octets.text(text);
+        }
     }
 
     fn line_end(&mut self) {
         self.column = 0;
+        self.octets.line_end();
     }
 
     fn end(&mut self, end: End) {
@@ -108,6 +116,8 @@ impl Visitor for Findings {
             _ if is_opaque => {}
             _ => self.change.text = causes,
         }
+        self.change.is_utf8 = self.octets.is_utf8();
+        self.change.is_shorter_in_base64 = self.octets.is_shorter_in_base64();
         if self.change.encodes_text() || self.change.encodes_utf8 || self.change.folds {
             self.plan.touches_signed |= self.is_covered;
             self.plan.changes.insert(self.number, self.change);

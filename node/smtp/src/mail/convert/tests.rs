@@ -45,9 +45,11 @@ fn a_line_is_long_from_999_octets() {
 
 #[test]
 fn only_the_part_that_needs_it_is_changed() {
-    let message = multipart("mixed", "\r\na=b \r\n--b\r\ncontent-transfer-encoding: 8-BIT\r\n\r\nö ");
-    let expected =
-        multipart("mixed", "\r\na=b \r\n--b\r\nContent-Transfer-Encoding: quoted-printable\r\n\r\n=C3=B6=20");
+    let message = multipart("mixed", "\r\na=b \r\n--b\r\ncontent-transfer-encoding: 8-BIT\r\n\r\nplain text with ö ");
+    let expected = multipart(
+        "mixed",
+        "\r\na=b \r\n--b\r\nContent-Transfer-Encoding: quoted-printable\r\n\r\nplain text with =C3=B6=20",
+    );
     let words = "converted: 1 8-bit part encoded (no 8BITMIME)";
     assert_eq!(convert(message.as_bytes(), BARE, 3), Ok((expected.into(), words.into())));
     assert_eq!(converted(&message, EIGHT_BIT), message);
@@ -57,9 +59,36 @@ fn only_the_part_that_needs_it_is_changed() {
 fn a_message_without_mime_gets_its_fields() {
     assert_eq!(
         converted("Subject: x\r\n\r\nä\r\n", BARE),
-        "Subject: x\r\nMIME-Version: 1.0\r\nContent-Type: text/plain; charset=unknown-8bit\r\n\
+        "Subject: x\r\nMIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\n\
          Content-Transfer-Encoding: quoted-printable\r\n\r\n=C3=A4\r\n"
     );
+}
+
+#[test]
+fn text_gets_the_shorter_encoding() {
+    let long = "x".repeat(1000);
+    for (row, encoding) in
+        [("Наименование товара;Количество;12", "base64"), ("Größe of the item;Amount;12", "quoted-printable")]
+    {
+        let text = format!("{}{long}\r\n", format!("{row}\r\n").repeat(700));
+        let message = format!("MIME-Version: 1.0\r\nContent-Type: text/csv; charset=utf-8\r\n\r\n{text}");
+        let out = converted(&message, EIGHT_BIT);
+        assert!(
+            out.contains(&format!("Encoding: {encoding}\r\n")) && out.len() < message.len() * 7 / 5,
+            "{}",
+            out.len()
+        );
+        assert_eq!(MessageParser::new().parse(&out).unwrap().parts[0].contents(), text.as_bytes());
+    }
+}
+
+#[test]
+fn only_valid_utf8_is_labelled_so() {
+    for (end, charset) in [(&b""[..], "utf-8"), (b"\xf6", "unknown-8bit"), (b"\xc3", "unknown-8bit")] {
+        let message = [b"\r\n", "€".repeat(600).as_bytes(), end, b"\r\n"].concat();
+        let (out, _) = convert(&message, EIGHT_BIT, 7).unwrap();
+        assert!(String::from_utf8(out).unwrap().contains(&format!("charset={charset}\r\n")), "{end:?}");
+    }
 }
 
 #[test]

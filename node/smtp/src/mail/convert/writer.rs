@@ -59,6 +59,7 @@ impl Visitor for Writer {
         let (change, transport) =
             (self.plan.changes.get(&self.number).copied().unwrap_or_default(), self.plan.transport);
         let may_relabel = self.encodes_any && (self.plan.touches_signed || !place.is_signed);
+        let content = if content == Content::Text && change.is_shorter_in_base64 { Content::Octets } else { content };
         let encoding = match content {
             Content::Text if change.encodes_text() => Some("quoted-printable"),
             // Receivers would change the line ends of quoted-printable to those of their system.
@@ -84,7 +85,8 @@ impl Visitor for Writer {
             out.extend_from_slice(b"MIME-Version: 1.0\r\n");
             if change.is_eight_bit && lacks("content-type") {
                 // RFC 1428 §3.
-                out.extend_from_slice(b"Content-Type: text/plain; charset=unknown-8bit\r\n");
+                let charset = if change.is_utf8 { "utf-8" } else { "unknown-8bit" };
+                out.extend(format!("Content-Type: text/plain; charset={charset}\r\n").bytes());
             }
         }
         if let Some(encoding) = encoding {
