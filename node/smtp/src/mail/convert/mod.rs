@@ -137,6 +137,8 @@ pub enum ConvertError {
     EightBit,
     #[error("the next hop does not offer BINARYMIME, and the message has binary content outside any valid MIME part")]
     Binary,
+    #[error("the message must be converted for the next hop, and its parts are nested more than 100 deep")]
+    TooDeep,
     #[error("the message has too many parts, or too long a header in a part, to be converted for the next hop")]
     TooComplex,
 }

@@ -11,7 +11,7 @@ use crate::mail::header_fields::values_of;
 /// Longer than the header of any accepted message: `max_header_size` is 4 MiB at most.
 pub const HEADER_BYTES_MAX: usize = 5 << 20;
 /// Deepest nesting of parts, as Postfix's `mime_nesting_limit`.
-const DEPTH_MAX: usize = 100;
+const MIME_DEPTH_MAX: usize = 100;
 
 /// Gets every octet of the message once, in order.
 pub(super) trait Visitor {
@@ -57,6 +57,8 @@ pub(super) enum Content {
     Epilogue,
     /// Nothing: the header of an attached message is the next section.
     Message,
+    /// Parts that are nested too deeply to be read.
+    TooDeep,
     /// It cannot be encoded: uuencode, or parts that cannot be told apart.
     #[default]
     Opaque,
@@ -180,7 +182,8 @@ impl Sections {
         let kind = without_parameters(content_type);
         let content = match transfer_encoding(&header).as_str() {
             _ if kind.starts_with("multipart/") => match parameter(content_type, "boundary") {
-                Some(boundary) if self.open.len() < DEPTH_MAX && boundary.len() < LINE_BYTES_MAX => {
+                Some(_) if self.open.len() >= MIME_DEPTH_MAX => Content::TooDeep,
+                Some(boundary) if boundary.len() < LINE_BYTES_MAX => {
                     let is_signed = place.is_signed || kind == "multipart/signed";
                     let inside = Place { is_message: false, is_signed, is_digest: kind == "multipart/digest", ..place };
                     self.open.push((boundary.trim_ascii_end().to_vec(), inside));

@@ -10,7 +10,7 @@ use super::{Causes, ConvertError, Plan, SectionChange, Transport};
 use crate::mail::header_fields::{fields, is_signed};
 
 /// Sections that are changed in one message. Bounds the memory of a [`Plan`].
-const CHANGES_MAX: usize = 100_000;
+const CONVERTED_PARTS_MAX: usize = 100_000;
 
 /// Reads a message in pieces of any size.
 #[derive(Debug)]
@@ -107,9 +107,13 @@ impl Visitor for Findings {
         let is_raw = matches!(self.content, Content::Text | Content::Octets | Content::QuotedPrintable);
         causes.binary |= transport.was_binary && is_raw && end == End::Message && self.column > 0;
         // Without a first part, readers show the preamble.
-        let is_opaque = self.content == Content::Opaque || (self.content == Content::Preamble && end != End::NextPart);
+        let is_too_deep = self.content == Content::TooDeep;
+        let is_opaque = is_too_deep
+            || self.content == Content::Opaque
+            || (self.content == Content::Preamble && end != End::NextPart);
         match causes {
             _ if transport.binary => {}
+            _ if is_too_deep && (causes.binary || causes.eight_bit) => self.error = Some(ConvertError::TooDeep),
             Causes { binary: true, .. } if is_opaque => self.error = Some(ConvertError::Binary),
             Causes { eight_bit: true, .. } if is_opaque => self.error = Some(ConvertError::EightBit),
             // A long line is left to the next hop: many accept it.
@@ -122,7 +126,7 @@ impl Visitor for Findings {
             self.plan.touches_signed |= self.is_covered;
             self.plan.changes.insert(self.number, self.change);
         }
-        if self.plan.changes.len() > CHANGES_MAX {
+        if self.plan.changes.len() > CONVERTED_PARTS_MAX {
             self.error = Some(ConvertError::TooComplex);
         }
         self.number += 1;

@@ -123,6 +123,14 @@ fn what_cannot_be_encoded_is_never_changed() {
 }
 
 #[test]
+fn too_deep_a_nesting_is_named() {
+    let level = |n| format!("Content-Type: multipart/mixed; boundary=b{n}\r\n\r\n--b{n}\r\n");
+    let error =
+        |depth| convert(format!("{}\r\nö\r\n", (0..depth).map(level).collect::<String>()).as_bytes(), BARE, 99).err();
+    assert_eq!([error(100), error(101)], [None, Some(ConvertError::TooDeep)]);
+}
+
+#[test]
 fn a_long_line_is_not_held_in_memory() {
     let (mut survey, piece) = (Survey::new(BARE), [b'x'; 4000]);
     survey.add(&[b"\r\n", &piece[..]].concat());
