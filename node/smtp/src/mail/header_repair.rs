@@ -178,8 +178,14 @@ impl<'a> Found<'a> {
         } else if is(b"date") {
             // The first usable one counts. Some servers refuse a message with two.
             let is_usable = is_signed || (!self.date && is_date(value));
+            let is_first = !self.date;
             self.date |= is_usable;
-            if is_usable { Verdict::Keep } else { Verdict::Drop }
+            match is_usable {
+                true => Verdict::Keep,
+                // The client's time may matter, as that of an alarm.
+                false if is_first && !value.is_empty() => with_value(b"X-Original-Date", value),
+                false => Verdict::Drop,
+            }
         } else if is(b"from") {
             // Different `From` fields stay: which of them is the author's is not known.
             let is_usable = is_signed || !(matches!(value, b"" | b"<>") || self.from == Some(value));
@@ -362,6 +368,12 @@ mod tests {
             assert!(ids[0].ends_with(&format!(": {leaves}")), "{given} became {ids:?}");
             assert!(header.ends_with(&format!("{rest}\r\n")), "{header}");
         }
+    }
+
+    #[test]
+    fn an_invalid_date_stays_in_another_field() {
+        let (header, _) = repaired(&format!("Date: Fri, 1 Jan 2027 4:00:00 +01:00\r\n{FROM}\r\n"));
+        assert!(header.contains("\r\nX-Original-Date: Fri, 1 Jan 2027 4:00:00 +01:00\r\n"), "{header}");
     }
 
     #[test]
