@@ -19,6 +19,10 @@ impl QueueIndex {
         }
     }
 
+    pub(in crate::queue) fn end_long_pause(&mut self, job: &Job, now_ms: i64) -> bool {
+        self.has_route_of(job) && self.destinations.end_long_pause(job.destination, now_ms)
+    }
+
     /// The next hop accepted the message of `job`, or refused it for a reason of its own.
     pub(in crate::queue) fn keep_pace(&mut self, job: &Job, now_ms: i64) {
         self.destinations.keep_pace(job.destination, job.began, now_ms);

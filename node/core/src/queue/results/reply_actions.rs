@@ -224,6 +224,9 @@ pub(in crate::queue) fn note_replies(
     let is_news = if gravest.class == ReplyClass::SlowDown {
         let mut index = shared.index();
         index.slow_down(job, Refusal::new(next_hop, gravest), now_ms);
+        if !result.refuses_all && index.end_long_pause(job, now_ms) {
+            index.watch(job, |watch| spare_provider(watch, job, record, indexes, result, gravest));
+        }
         if is_early {
             index.requeue_job(job, now_ms);
         }

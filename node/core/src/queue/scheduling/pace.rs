@@ -8,6 +8,8 @@ use super::refusal::Refusal;
 
 /// The first pause of a destination that refuses a single message at a time. Doubled while it accepts none.
 const PAUSE_FIRST_MS: i64 = 1000;
+/// From this pause on, the cause may be a sender or a recipient rather than our speed.
+const LONG_PAUSE_MS: i64 = 4000;
 const PAUSE_MAX_MS: i64 = 60_000;
 /// How long the number of connections stays below the one that was refused. Doubled when it is refused again.
 const CEILING_FIRST_MS: i64 = 10_000;
@@ -79,6 +81,14 @@ impl Pace {
             slowed.pause_ms = longer.clamp(PAUSE_FIRST_MS, PAUSE_MAX_MS);
             (slowed.paused_until_ms, slowed.has_accepted) = (now_ms.saturating_add(slowed.pause_ms), false);
         }
+    }
+
+    /// Ends the pause if it is long. Returns whether it was.
+    pub(super) fn end_long_pause(&mut self, now_ms: i64) -> bool {
+        let is_long = |slowed: &&mut Slowed| slowed.pause_ms >= LONG_PAUSE_MS && slowed.paused_until_ms > now_ms;
+        let Some(slowed) = self.slowed.as_mut().filter(is_long) else { return false };
+        slowed.paused_until_ms = now_ms;
+        true
     }
 
     /// The next hop accepted a message that began at `began_ms`, when `active` were being sent.

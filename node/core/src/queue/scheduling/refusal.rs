@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use posthouse_outbound::ReplyMeaning;
+use posthouse_outbound::{ReplyClass, ReplyMeaning};
 use posthouse_smtp::mail::HopName;
 use posthouse_smtp::smtp::client::FailedAttempt;
 
@@ -21,6 +21,10 @@ impl Refusal {
 
     pub(in crate::queue) fn meaning(&self) -> ReplyMeaning {
         self.meaning
+    }
+
+    pub(in crate::queue) fn is_about_speed(&self) -> bool {
+        self.meaning.class == ReplyClass::SlowDown
     }
 
     /// The last error of a message that waits because of this refusal.

@@ -28,6 +28,11 @@ impl Destinations {
         }
     }
 
+    /// Ends a long pause of a smart host, so that it need not hold all mail. Returns whether there was one.
+    pub(in crate::queue) fn end_long_pause(&mut self, id: DestinationId, now_ms: i64) -> bool {
+        self.get_mut(id).is_some_and(|one| one.mx_domain.is_none() && one.pace.end_long_pause(now_ms))
+    }
+
     /// The next hop accepted a message, or refused it for a reason of its own.
     pub(in crate::queue) fn keep_pace(&mut self, id: DestinationId, began: Began, now_ms: i64) {
         if let Some(destination) = self.get_mut(id) {

@@ -127,8 +127,8 @@ impl Destinations {
 }
 
 impl Destination {
-    /// Whether mail like this is kept back.
+    /// Whether mail like this is kept back, for more than our speed.
     pub(in crate::queue) fn refuses(&self, mail: &MailScope) -> bool {
-        self.watch.sparing.obstacle(mail).is_some()
+        self.watch.sparing.obstacle(mail).is_some_and(|(refusal, _)| !refusal.is_about_speed())
     }
 }

@@ -19,6 +19,8 @@ use crate::queue::scheduling::refusal::Refusal;
 pub(in crate::queue) const REFUSED_RETRY_MS: i64 = 15 * 60_000;
 /// The same for mail that differs from each refused message.
 const UNLIKE_RETRY_MS: i64 = 30_000;
+/// The same for all mail of a hold, if the provider has only asked to slow down.
+const SLOWED_RETRY_MS: i64 = 15_000;
 /// Time between the probes of different holds. A provider counts the refusals of the account, not those of a sender.
 const PROBES_APART_MS: i64 = 5 * 60_000;
 /// Senders with a hold on one destination at most. The messages of further senders are only deferred.
@@ -181,7 +183,9 @@ impl Sparing {
         }
         hold.tried_ms = now_ms;
         hold.requested = None;
-        self.paused_until_ms = now_ms.saturating_add(PROBES_APART_MS);
+        if !hold.refusal.is_about_speed() {
+            self.paused_until_ms = now_ms.saturating_add(PROBES_APART_MS);
+        }
         None
     }
 
@@ -215,13 +219,12 @@ impl Sparing {
     /// Why a message is kept back, and when mail like it is tried next.
     pub(in crate::queue) fn obstacle(&self, mail: &MailScope) -> Option<(&Refusal, i64)> {
         let hold = self.holds.get(self.key_of(mail)?)?;
-        let wait_ms = if hold.is_tried_early(hold.difference(mail)) { UNLIKE_RETRY_MS } else { REFUSED_RETRY_MS };
-        Some((&hold.refusal, hold.tried_ms.saturating_add(wait_ms)))
+        Some((&hold.refusal, hold.due_ms(hold.difference(mail), self.paused_until_ms)))
     }
 
     /// The refusal that may be about the whole account.
     pub(in crate::queue) fn block_cause(&self) -> Option<&Refusal> {
-        self.holds.get(self.growing.as_ref()?).map(|hold| &hold.refusal)
+        self.holds.get(self.growing.as_ref()?).map(|hold| &hold.refusal).filter(|refusal| !refusal.is_about_speed())
     }
 
     /// The messages of all holds.
@@ -284,6 +287,8 @@ impl Hold {
     fn due_ms(&self, difference: Difference, paused_until_ms: i64) -> i64 {
         if self.requested.is_some() {
             self.tried_ms
+        } else if self.refusal.is_about_speed() {
+            self.tried_ms.saturating_add(SLOWED_RETRY_MS)
         } else if self.is_tried_early(difference) {
             self.tried_ms.saturating_add(UNLIKE_RETRY_MS)
         } else {
