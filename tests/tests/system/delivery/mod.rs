@@ -4,6 +4,7 @@ mod bad_mail;
 mod content;
 mod dkim;
 mod failed_messages;
+mod hidden_rules;
 mod ip_versions;
 mod mailing;
 mod name_servers;
