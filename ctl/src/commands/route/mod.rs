@@ -261,7 +261,7 @@ fn list(console: &Console, reply: &ListRoutesReply) -> Result<Exit, Failure> {
             let is_enabled = route.enabled != Some(false);
             rows.push([
                 route.name.as_str().into(),
-                words(&route.address_spaces, "-"),
+                mail_of(route),
                 if route.mx == Some(true) { "MX".into() } else { words(&route.smart_hosts, "-") },
                 or_dash(route.tls.as_deref().unwrap_or_default()).into(),
                 if is_enabled { Cell::toned(Tone::Good, "enabled") } else { Cell::toned(Tone::Warning, "disabled") },
@@ -276,6 +276,17 @@ fn list(console: &Console, reply: &ListRoutesReply) -> Result<Exit, Failure> {
         rows
     })?;
     Ok(Exit::Done)
+}
+
+/// The recipients of a route, and its senders and connectors if it is not for all.
+fn mail_of(route: &Route) -> Cell {
+    let parts = [("", &route.address_spaces), (" from ", &route.senders), (" via ", &route.connectors)];
+    let in_words = |join: fn(&[String]) -> String| {
+        let lists = parts.iter().filter_map(|(word, list)| Some((word, &list.as_ref()?.values)));
+        let named = lists.filter(|(_, values)| !values.is_empty());
+        or_dash(&named.map(|(word, values)| word.to_string() + &join(values)).collect::<String>())
+    };
+    Cell::with_short(in_words(|values| values.join(", ")), in_words(recipients))
 }
 
 async fn put(

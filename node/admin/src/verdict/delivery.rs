@@ -236,9 +236,11 @@ impl<'a> Route<'a> {
         }
         // That of a redirected message is not configured.
         let Some(route) = survey.state.routes.get(self.name).map(|found| &found.value) else { return risk };
-        let risk = risk
-            .remedy("", command!("posthousectl route show", self.name))
-            .remedy("with one of its recipients", command!("posthousectl route test ADDRESS --connect"));
+        let test = command!("posthousectl route test ADDRESS --connect")
+            .option("--sender", route.senders.first().map(|_| "SENDER"))
+            .option("--connector", route.connectors.first());
+        let risk =
+            risk.remedy("", command!("posthousectl route show", self.name)).remedy("with one of its recipients", test);
         let option = match &route.auth {
             None => return risk,
             Some(auth) if auth.oauth.is_some() => "--oauth-secret-file",
