@@ -118,6 +118,20 @@ impl Out {
     /// # Errors
     /// When standard output cannot be written.
     pub(crate) fn show(&self, schema: &str, object: &impl Serialize, name: &str) -> io::Result<()> {
+        self.show_with(schema, object, name, &[])
+    }
+
+    /// As `show`. People get `words` in place of the fields of these names.
+    ///
+    /// # Errors
+    /// When standard output cannot be written.
+    pub(crate) fn show_with(
+        &self,
+        schema: &str,
+        object: &impl Serialize,
+        name: &str,
+        words: &[(&str, String)],
+    ) -> io::Result<()> {
         if self.format.is_json() {
             return self.json(schema, object);
         }
@@ -131,7 +145,8 @@ impl Out {
         }
         let mut facts = vec![(name.to_owned(), title.to_owned())];
         for (key, field) in value.as_object().into_iter().flatten().filter(|(key, _)| *key != name) {
-            let text = plain(field);
+            let in_words = words.iter().find(|(name, text)| name == key && !text.is_empty());
+            let text = in_words.map_or_else(|| plain(field), |(_, text)| text.clone());
             // Many settings are rarely used.
             if self.format == Format::Wide || text != "-" {
                 facts.push((key.replace('_', "-"), text));

@@ -100,9 +100,28 @@ async fn show(address: &str, console: &Console) -> Result<Exit, Failure> {
     let found =
         Noun { name: "device", missing: "PH-DEVICE-002", list: "device list" }
             .find(reply.devices, address, |one| &one.address);
-    found.iter().try_for_each(|device| console.out.show("device-show", device, "address"))?;
+    if let Ok(device) = &found {
+        console.out.show_with("device-show", device, "address", &in_words(device))?;
+    }
     complete_records(console, &reply.gaps, &reply.unreachable)?;
     found.map(|_| Exit::Done)
+}
+
+/// The fields of a device that people cannot read as they are.
+fn in_words(device: &Device) -> [(&'static str, String); 4] {
+    let day = jiff::civil::date(1970, 1, 1).checked_add(jiff::SignedDuration::from_hours(24 * i64::from(device.day)));
+    let refusal = device.last_refusal.as_ref().map(|refusal| {
+        let parts = [ago(&refusal.time), refusal_in_words(refusal), refusal.cause.clone()];
+        parts.join("; ").trim_end_matches("; ").to_owned()
+    });
+    let uses = Vec::from_iter(device.uses.iter().map(|used| format!("{} {}", used.connector, ago(&used.last_sent))));
+    [
+        ("day", day.map(|day| day.to_string()).unwrap_or_default()),
+        ("last_refusal", refusal.unwrap_or_default()),
+        ("uses", uses.join(", ")),
+        // "No" would read as if the device were refused.
+        ("is_allowed_now", if device.is_allowed_now { "yes" } else { "-" }.to_owned()),
+    ]
 }
 
 fn rows(devices: &[Device]) -> Rows {
