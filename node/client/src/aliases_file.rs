@@ -60,7 +60,8 @@ pub fn values(text: &str) -> Vec<String> {
         Some((address, _)) => vec![address.trim().to_owned()],
         None => part.split_whitespace().take_while(|word| !word.starts_with('#')).map(str::to_owned).collect(),
     };
-    parts.iter().flat_map(|part| words(part.trim())).collect()
+    // People end a line that goes on with a backslash, as sendmail allows.
+    parts.iter().flat_map(|part| words(part.trim())).filter(|value| value != "\\").collect()
 }
 
 /// Whether a value is a command, a file or an `:include:`.
@@ -100,6 +101,12 @@ mod tests {
         assert_eq!(lines[1].values, ["|/bin/x a, b", ":include:/l"]);
         assert_eq!(read("a: b\nroot anna\n").unwrap_err().0, 2);
         assert_eq!(read("root:\n").unwrap_err().0, 1);
+    }
+
+    #[test]
+    fn a_backslash_at_the_end_is_no_name() {
+        let lines = read("root: ops@corp.example, \\\n  oncall@corp.example, \\root\n").unwrap_or_default();
+        assert_eq!(lines[0].values, ["ops@corp.example", "oncall@corp.example", "\\root"]);
     }
 
     #[test]
