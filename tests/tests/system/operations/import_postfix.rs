@@ -144,7 +144,9 @@ fn import(cluster: &TestCluster, postfix: &Postfix, sample: &str, tables: &Path)
     let _ = fs::remove_dir_all(&out);
     let [file_name, out_name, tables] = [&file, &out, tables].map(|path| path.to_str().unwrap());
     let import = ["import", "postfix", file_name, "--tables", tables, "--out", out_name];
-    fs::write(&file, sample).unwrap();
+    // The Postfix of the tests makes no pauses after refusals.
+    let sample = postfix.postconf(&["smtpd_error_sleep_time", "smtpd_hard_error_limit"]) + sample;
+    fs::write(&file, &sample).unwrap();
     let (code, refusal) = cluster.ctl.fails(&import);
     if code != 0 {
         // The advice, as it is printed.
@@ -154,15 +156,12 @@ fn import(cluster: &TestCluster, postfix: &Postfix, sample: &str, tables: &Path)
         fs::write(&file, format!("{sample}{added}")).unwrap();
         cluster.ctl.ok(&import);
     }
-    // No pauses after refusals, and the passwords that the administrator adds.
+    // The passwords that the administrator adds.
     let append = |path: &Path, after: &str, lines: &str| {
         let text = fs::read_to_string(path).unwrap_or_default();
         let line = |line: &str| format!("{line}\n{}", if line.starts_with(after) { lines } else { "" });
         fs::write(path, text.lines().map(line).collect::<String>()).unwrap();
     };
-    for connector in fs::read_dir(out.join("connectors")).unwrap() {
-        append(&connector.unwrap().path(), "[connector.", "tarpit_interval = \"0s\"\nmax_protocol_errors = 1000\n");
-    }
     append(&out.join("routes.toml"), "auth_user", "auth_password_file = \"password\"\n");
     fs::write(out.join("password"), "example\n").unwrap();
     // So that --prune deletes those of the last sample.

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::access::networks;
 use super::file::Parameters;
+use super::limits::{limits, with_exemptions};
 use super::networks::{EVERYONE, unreachable};
 use super::recipients::Recipients;
 use super::restrictions::{Condition, Outcome};
@@ -21,14 +22,6 @@ use crate::exports::found::slug;
 use crate::exports::record::wrong;
 use crate::exports::servers::DEFAULT;
 use crate::exports::versions::{ANONYMOUS_RELAY, Version};
-
-/// Limits of each client: Postfix's name, whether its default is carried over because ours is lower, and our name.
-const LIMITS: [(&str, bool, &str); 4] = [
-    ("message_size_limit", false, "max_message_size"),
-    ("smtpd_recipient_limit", true, "max_recipients_per_message"),
-    ("smtpd_client_connection_count_limit", true, "max_inbound_connection_per_source"),
-    ("smtpd_client_message_rate_limit", false, "message_rate_limit"),
-];
 
 /// The connectors of the server `name`.
 ///
@@ -40,11 +33,11 @@ pub(super) fn connectors(
     recipients: &Recipients,
     findings: &mut Findings,
 ) -> Result<Vec<Version>, InputError> {
-    let limits = limits(server)?;
+    let (tls, groups) = (tls(server)?, groups(server, name, findings)?);
     // The cluster has connectors of these names.
     let mut taken: BTreeSet<String> = [DEFAULT, "submission", "submissions"].map(str::to_owned).into();
     let mut versions = Vec::new();
-    for ((is_default, outcome), ranges) in groups(server, name, findings)? {
+    for ((is_default, outcome, is_exempt), ranges) in groups.clone() {
         let original = match &outcome {
             _ if is_default => "all other clients",
             Outcome::Relay(list) | Outcome::Conditional { list, .. } => list,
@@ -52,6 +45,9 @@ pub(super) fn connectors(
             Outcome::Refused => "refused",
         };
         let mut here = slug(original, "");
+        if is_exempt && groups.contains_key(&(false, outcome.clone(), false)) {
+            here.push_str("-unlimited");
+        }
         if is_default {
             DEFAULT.clone_into(&mut here);
         } else {
@@ -60,7 +56,8 @@ pub(super) fn connectors(
             let mut names = [base.clone(), format!("{base}-postfix")].into_iter().chain(others);
             here = names.find(|name| taken.insert(name.clone())).unwrap_or_default();
         }
-        let mut keys = limits.clone();
+        let mut keys = limits(server, is_exempt)?;
+        keys.extend(tls.iter().cloned());
         keys.extend(access(&outcome, &here, recipients, findings));
         if is_default {
             // As the cluster's own.
@@ -82,15 +79,17 @@ pub(super) fn connectors(
     Ok(versions)
 }
 
-/// The networks by what they may do, and by whether they are those of `default`.
-type Groups = BTreeMap<(bool, Outcome), BTreeSet<RemoteIpRange>>;
+/// The networks by whether they are those of `default`, by what they may do, and by whether they are exempt from limits.
+type Groups = BTreeMap<(bool, Outcome, bool), BTreeSet<RemoteIpRange>>;
 
 fn groups(server: &Parameters, name: &str, findings: &mut Findings) -> Result<Groups, InputError> {
     let (networks, unreachable) = (networks(server, findings)?, unreachable(server, findings)?);
-    let usual = networks.get(&RemoteIpRange::all_v4()).cloned();
+    let networks = with_exemptions(server, &networks, findings)?;
+    let usual = networks.iter().find(|(range, _)| *range == RemoteIpRange::all_v4()).map(|(_, usual)| usual.clone());
     let mut groups = Groups::new();
-    for (range, outcome) in networks {
-        let is_default = EVERYONE.contains(&range) && Some(&outcome) == usual.as_ref();
+    for (range, treatment) in networks {
+        let is_default = EVERYONE.contains(&range) && Some(&treatment) == usual.as_ref();
+        let (outcome, is_exempt) = treatment;
         let why = match range.first().is_loopback() {
             true => Some("programs on the old server; here each has its own address"),
             false => unreachable.iter().find(|(around, _)| range.is_within(around)).map(|(_, why)| *why),
@@ -98,7 +97,7 @@ fn groups(server: &Parameters, name: &str, findings: &mut Findings) -> Result<Gr
         match why.filter(|_| !is_default) {
             Some(why) => findings.lose(name, format!("network {range}"), why),
             None => {
-                groups.entry((is_default, outcome)).or_default().insert(range);
+                groups.entry((is_default, outcome, is_exempt)).or_default().insert(range);
             }
         }
     }
@@ -154,20 +153,9 @@ fn leave_right(
     findings.leave_for(connector, what, command);
 }
 
-/// Limits and TLS of all clients.
-fn limits(server: &Parameters) -> Result<Keys, InputError> {
+/// TLS of all clients.
+fn tls(server: &Parameters) -> Result<Keys, InputError> {
     let mut keys = Keys::new();
-    for (theirs, _, ours) in LIMITS.into_iter().filter(|(name, has_default, _)| *has_default || server.has(name)) {
-        let text = server.text(theirs)?;
-        // In Postfix, 0 is no limit.
-        let value = match (text.as_str(), ours) {
-            ("", _) => continue,
-            ("0", "max_message_size") => i32::MAX.to_string(),
-            ("0", _) => "unlimited".to_owned(),
-            _ => text,
-        };
-        keys.push((ours.to_owned(), value.into()));
-    }
     match server.text("smtpd_tls_security_level")?.to_ascii_lowercase().as_str() {
         // postconf(5): a server treats the stronger levels as encrypt.
         "encrypt" | "verify" | "secure" | "fingerprint" => keys.push(("require_tls".to_owned(), true.into())),

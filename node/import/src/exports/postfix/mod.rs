@@ -7,6 +7,7 @@ mod address_tables;
 mod classes;
 mod connectors;
 pub(super) mod file;
+mod limits;
 mod lists;
 pub(super) mod networks;
 pub(super) mod next_hops;

@@ -39,15 +39,27 @@ pub(super) fn my_networks(
         findings.leave("the networks that may relay: add the line to the file and import it again", ADD_MACHINE);
         return Ok(Vec::new());
     }
-    let patterns = patterns(server, "mynetworks", findings)?;
-    let mut list = List { entries: Vec::new(), ends: Vec::new(), findings };
+    members(server, "mynetworks", findings)
+}
+
+/// A list of clients that has the form of `mynetworks`.
+///
+/// # Errors
+/// When a table cannot be read, or an entry is no network.
+pub(super) fn members(
+    server: &Parameters,
+    parameter: &str,
+    findings: &mut Findings,
+) -> Result<Vec<(RemoteIpRange, Membership)>, InputError> {
+    let patterns = patterns(server, parameter, findings)?;
+    let mut list = List { parameter, entries: Vec::new(), ends: Vec::new(), findings };
     for pattern in patterns {
         if !pattern.is_table() {
             list.add_pattern(&pattern)?;
             continue;
         }
         let is_in = pattern.is_in;
-        let Table::Read(table, entries) = server.table(&pattern.text, "mynetworks")? else {
+        let Table::Read(table, entries) = server.table(&pattern.text, parameter)? else {
             list.skip(&pattern, pattern.written(), "only text files have networks");
             continue;
         };
@@ -69,8 +81,9 @@ pub(super) fn my_networks(
     Ok(list.entries)
 }
 
-/// `mynetworks` while it is read.
+/// A list of clients while it is read.
 struct List<'a> {
+    parameter: &'a str,
     entries: Vec<(RemoteIpRange, Membership)>,
     /// Addresses for which later entries do not count, with the reason.
     ends: Vec<(RemoteIpRange, String)>,
@@ -80,14 +93,14 @@ struct List<'a> {
 impl List<'_> {
     fn add(&mut self, range: RemoteIpRange, is_in: bool) {
         match self.ends.iter().find(|(ended, _)| range.is_within(ended)) {
-            Some((_, why)) => self.findings.lose("mynetworks", format!("network {range}"), why),
+            Some((_, why)) => self.findings.lose(self.parameter, format!("network {range}"), why),
             None => self.entries.push((range, if is_in { Membership::In } else { Membership::Out })),
         }
     }
 
     /// Names a pattern whose clients are not known. If it excludes them, they may be in any later network.
     fn skip(&mut self, pattern: &Pattern, what: String, why: &str) {
-        self.findings.lose("mynetworks", what, why);
+        self.findings.lose(self.parameter, what, why);
         if !pattern.is_in {
             self.end(&EVERYONE, Membership::Out, format!("it comes after {}, which may exclude it", pattern.written()));
         }
@@ -101,13 +114,13 @@ impl List<'_> {
             } else if pattern.contains([':', '/']) {
                 return Err(no_network(place, pattern));
             } else {
-                self.findings.lose("mynetworks", format!("network {pattern}"), NEVER_MATCHES);
+                self.findings.lose(self.parameter, format!("network {pattern}"), NEVER_MATCHES);
             }
             return Ok(());
         };
         // Postfix has the address of an IPv4 client in that form only.
         if pattern.starts_with('[') && pattern.contains(':') && range.is_v4() && !range.first().is_loopback() {
-            self.findings.lose("mynetworks", format!("network {pattern}"), NEVER_MATCHES);
+            self.findings.lose(self.parameter, format!("network {pattern}"), NEVER_MATCHES);
             return Ok(());
         }
         // Postfix compares a client with the patterns of its own family only. Without brackets, an IPv6 network is the
@@ -122,7 +135,7 @@ impl List<'_> {
             }
         };
         let why = format!("{flaw}; Postfix stops there with a lookup error. Correct it and import again");
-        self.findings.lose("mynetworks", format!("network {pattern}"), why);
+        self.findings.lose(self.parameter, format!("network {pattern}"), why);
         self.end(&affected, Membership::Failed, format!("it comes after {pattern}, where Postfix stops"));
         Ok(())
     }

@@ -2,13 +2,14 @@
 //! the machine.
 
 use super::file::Parameters;
+use super::limits::EXCEPTIONS;
 use super::restrictions::{PASSED, RELAYING};
 use crate::exports::findings::Findings;
 use crate::exports::unread::NOT_READ;
 
 /// Names every parameter that is not read.
 pub(super) fn others(server: &Parameters, findings: &mut Findings) {
-    let is_read = |name: &str| READ.contains(&name) || PASSED.contains(&name) || RELAYING.contains(&name);
+    let is_read = |name: &str| [READ, &PASSED, &RELAYING, &EXCEPTIONS].iter().any(|names| names.contains(&name));
     for (name, value) in server.changed().filter(|(name, _)| !is_read(name)) {
         let is_secret = ["passw", "_pw", "secret"].iter().any(|part| name.contains(part))
             || server.written("smtp_sasl_password_maps").contains(name);
@@ -73,7 +74,6 @@ const READ: &[&str] = &[
     "smtp_generic_maps",
     "masquerade_domains",
     "local_header_rewrite_clients",
-    "mynetworks",
     "inet_interfaces",
     "inet_protocols",
     "relay_domains",
@@ -107,6 +107,8 @@ const READ: &[&str] = &[
     "smtpd_recipient_limit",
     "smtpd_client_connection_count_limit",
     "smtpd_client_message_rate_limit",
+    "smtpd_hard_error_limit",
+    "anvil_rate_time_unit",
     "myhostname",
     "mydomain",
     "myorigin",

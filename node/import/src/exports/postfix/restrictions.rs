@@ -103,6 +103,12 @@ impl Clients {
         Self { name: name.to_owned(), list, positions, masks }
     }
 
+    /// A list that permits its members, and decides nothing about other clients.
+    pub(super) fn of_members(name: &str, members: Vec<(RemoteIpRange, Membership)>) -> Self {
+        let step = |membership| (membership == Membership::In).then_some(Step::End(Outcome::Open));
+        Self::new(name, members.into_iter().map(|(range, membership)| (range, step(membership))).collect())
+    }
+
     /// What the list does with all clients of a network.
     pub(super) fn step(&self, network: &RemoteIpRange) -> Option<&Step> {
         let (is_v4, first, own) = block(network);

@@ -244,7 +244,7 @@ fn tls(server: &Parameters, findings: &mut Findings) -> Result<&'static str, Inp
 }
 
 /// A time of Postfix, such as `4h`.
-fn seconds(text: &str, usual_unit: char) -> Option<u64> {
+pub(super) fn seconds(text: &str, usual_unit: char) -> Option<u64> {
     let unit = text.chars().last().filter(char::is_ascii_alphabetic);
     let number: u64 = text.strip_suffix(|c| Some(c) == unit).unwrap_or(text).parse().ok()?;
     let units = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400), ('w', 604_800)];

@@ -136,3 +136,18 @@ fn an_empty_transport_means_the_relayhost() {
     assert!(of_sender.contains("\"partner.example\"") && !of_sender.contains("\"*\""), "{of_sender}");
     assert!(routes("* :\n")["default"].contains("\"out.example:25\""));
 }
+
+#[test]
+fn exempt_clients_get_no_rate_limit() {
+    let limited = "mynetworks = 10.0.0.0/24\nsmtpd_client_message_rate_limit = 10\n";
+    let rates = |text: &str| {
+        let (found, _) = postfix(text, &[]).unwrap();
+        let has_rate = |version: &Version| version.keys.iter().any(|(name, _)| name == "message_rate_limit");
+        BTreeSet::from_iter(found.versions.iter().map(|version| format!("{} {}", version.name, has_rate(version))))
+    };
+    assert_eq!(Vec::from_iter(rates(limited)), ["default true", "mynetworks false"]);
+    let usual = "smtpd_client_event_limit_exceptions = ${smtpd_client_connection_limit_exceptions:$mynetworks}\n";
+    assert_eq!(rates(&format!("{limited}{usual}")), rates(limited));
+    let some = rates(&format!("{limited}smtpd_client_event_limit_exceptions = 10.0.0.0/28\n"));
+    assert_eq!(Vec::from_iter(some), ["default true", "mynetworks true", "mynetworks-unlimited false"]);
+}
