@@ -10,6 +10,7 @@ mod findings;
 mod found;
 mod iis;
 mod json;
+mod line_endings;
 mod listing;
 mod new_rights;
 mod postfix;

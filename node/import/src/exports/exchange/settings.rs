@@ -5,6 +5,7 @@ use posthouse_policy::advice::{CommandLine, command};
 
 use crate::configuration::imported::Keys;
 use crate::exports::findings::Findings;
+use crate::exports::line_endings;
 use crate::exports::record::Record;
 
 /// Parameters with the same meaning: Exchange's name, and the values that its servers have without anyone's doing where
@@ -55,11 +56,6 @@ const WITHOUT_COUNTERPART: &[(&str, &[&str], &str)] = &[
     ("EnableAuthGSSAPI", &["false"], "for Windows logins"),
     ("ServiceDiscoveryFqdn", &[], "for mailbox servers"),
     ("AdvertiseClientSettings", &["false"], "for webmail"),
-    (
-        "BareLinefeedRejectionEnabled",
-        &["true"],
-        "messages with a bare LF are refused, unless the connector has --leniencies repair_line_endings",
-    ),
 ];
 
 /// A setting that is left to the administrator: what it is, and the arguments of `connector set NAME`.
@@ -108,6 +104,10 @@ pub(super) fn settings(
     if let Some(domain) = record.text("DefaultDomain")? {
         let what = format!("the domain of postmaster on connector {original}, once it is an accepted domain");
         later.push((what, command!("--default-domain", domain)));
+    }
+    let refuses_bare_lf = record.setting("BareLinefeedRejectionEnabled", original, findings);
+    if !refuses_bare_lf.is_some_and(|text| text.eq_ignore_ascii_case("true")) && line_endings::repair(keys) {
+        later.push((line_endings::task(original), command!("--leniencies repair_line_endings")));
     }
     for &(name, idle, why) in WITHOUT_COUNTERPART {
         let text =

@@ -16,9 +16,11 @@ use serde_json::json;
 
 use super::findings::Findings;
 use super::found::{Found, slug};
+use super::line_endings;
 use super::record::{METABASE, wrong};
 use super::records::{self, Content};
 use super::sending::Routes;
+use super::servers::DEFAULT;
 use super::source::Source;
 use super::unread::{Asked, NOT_READ};
 use super::versions::{ANONYMOUS_RELAY, Version};
@@ -79,6 +81,7 @@ pub(super) fn read(source: &Source, files: &[PathBuf], findings: &mut Findings) 
             }
         }
     }
+    line_endings::leave(DEFAULT, line_endings::task(DEFAULT), findings);
     found.objects = routes.into_objects();
     Ok(found)
 }
@@ -269,6 +272,7 @@ fn version(
             keys.push((ours.to_owned(), value.into()));
         }
     }
+    line_endings::repair(&mut keys);
     let ports = ports(server, findings);
     findings.leave_services(&original, &ports);
     if !ports.is_empty() {

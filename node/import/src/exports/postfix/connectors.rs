@@ -19,6 +19,7 @@ use super::restrictions::{Condition, Outcome};
 use crate::configuration::imported::{Keys, connector_keys};
 use crate::exports::findings::Findings;
 use crate::exports::found::slug;
+use crate::exports::line_endings;
 use crate::exports::record::wrong;
 use crate::exports::servers::DEFAULT;
 use crate::exports::versions::{ANONYMOUS_RELAY, Version};
@@ -59,6 +60,12 @@ pub(super) fn connectors(
         let mut keys = limits(server, is_exempt)?;
         keys.extend(tls.iter().cloned());
         keys.extend(access(&outcome, &here, recipients, findings));
+        if !takes_bare_lf(server, &outcome)? {
+            let what = format!("lines that end with CR CR LF on connector {here}; the command also accepts LF alone");
+            line_endings::leave(&here, what, findings);
+        } else if line_endings::repair(&mut keys) {
+            line_endings::leave(&here, line_endings::task(&here), findings);
+        }
         if is_default {
             // As the cluster's own.
             keys.push(("protocol_logging_level".to_owned(), "errors".into()));
@@ -164,4 +171,11 @@ fn tls(server: &Parameters) -> Result<Keys, InputError> {
         _ => {}
     }
     Ok(keys)
+}
+
+/// Whether Postfix accepts lines that end with LF alone from these clients.
+fn takes_bare_lf(server: &Parameters, outcome: &Outcome) -> Result<bool, InputError> {
+    let is_excluded = matches!(outcome, Outcome::Relay(list) if list == "mynetworks")
+        && !server.changed().any(|(name, _)| name == "smtpd_forbid_bare_newline_exclusions");
+    Ok(is_excluded || !server.text("smtpd_forbid_bare_newline")?.eq_ignore_ascii_case("reject"))
 }

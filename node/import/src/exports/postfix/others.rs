@@ -109,6 +109,7 @@ const READ: &[&str] = &[
     "smtpd_client_message_rate_limit",
     "smtpd_hard_error_limit",
     "anvil_rate_time_unit",
+    "smtpd_forbid_bare_newline",
     "myhostname",
     "mydomain",
     "myorigin",

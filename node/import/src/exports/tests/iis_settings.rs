@@ -72,7 +72,7 @@ fn required_tls_is_carried() {
 fn another_port_needs_a_service() {
     let (_, findings) = metabase(&["ServerBindings=\":25: 10.0.0.9:2525:\""]).unwrap();
     assert!(has_task(&findings, "service_port = 2525") && has_lost(&findings, "binding 10.0.0.9"));
-    assert_eq!(findings.to_do().len(), 1);
+    assert_eq!(findings.to_do().iter().filter(|task| task.command.contains("service_port")).count(), 1);
 }
 
 #[test]
