@@ -11,7 +11,8 @@ use posthouse_proto::problem::code;
 use serde_json::json;
 
 use super::access::networks;
-use super::file::Parameters;
+use super::classes::domain;
+use super::file::{Parameters, words};
 use super::limits::{limits, with_exemptions};
 use super::networks::{EVERYONE, unreachable};
 use super::recipients::Recipients;
@@ -34,7 +35,9 @@ pub(super) fn connectors(
     recipients: &Recipients,
     findings: &mut Findings,
 ) -> Result<Vec<Version>, InputError> {
-    let (tls, groups) = (tls(server)?, groups(server, name, findings)?);
+    let mut common = tls(server)?;
+    common.extend(default_domain(server, recipients, findings)?);
+    let groups = groups(server, name, findings)?;
     // The cluster has connectors of these names.
     let mut taken: BTreeSet<String> = [DEFAULT, "submission", "submissions"].map(str::to_owned).into();
     let mut versions = Vec::new();
@@ -58,7 +61,7 @@ pub(super) fn connectors(
             here = names.find(|name| taken.insert(name.clone())).unwrap_or_default();
         }
         let mut keys = limits(server, is_exempt)?;
-        keys.extend(tls.iter().cloned());
+        keys.extend(common.iter().cloned());
         keys.extend(access(&outcome, &here, recipients, findings));
         if !takes_bare_lf(server, &outcome)? {
             let what = format!("lines that end with CR CR LF on connector {here}; the command also accepts LF alone");
@@ -178,4 +181,31 @@ fn takes_bare_lf(server: &Parameters, outcome: &Outcome) -> Result<bool, InputEr
     let is_excluded = matches!(outcome, Outcome::Relay(list) if list == "mynetworks")
         && !server.changed().any(|(name, _)| name == "smtpd_forbid_bare_newline_exclusions");
     Ok(is_excluded || !server.text("smtpd_forbid_bare_newline")?.eq_ignore_ascii_case("reject"))
+}
+
+/// The domain that Postfix adds to a name without one. A connector can have it only if it is an accepted domain.
+fn default_domain(server: &Parameters, recipients: &Recipients, findings: &mut Findings) -> Result<Keys, InputError> {
+    let mut origin = server.text_with_machine("myorigin")?;
+    if origin.starts_with('/') {
+        let Ok((_, text)) = server.file_of(&origin, &origin, "myorigin") else {
+            findings.lose("myorigin", origin, "the file is not among the tables, so recipients need a domain");
+            return Ok(Keys::new());
+        };
+        origin = text;
+    }
+    let Some(origin) = origin.split_whitespace().next().and_then(domain) else { return Ok(Keys::new()) };
+    let is_in = |name: &str| match name.strip_prefix("*.") {
+        Some(parent) => origin == parent || origin.ends_with(&format!(".{parent}")),
+        None => origin == name,
+    };
+    if recipients.accepted.iter().any(|accepted| is_in(&accepted.name)) {
+        return Ok(Keys::from([("default_domain".to_owned(), origin.into())]));
+    }
+
+    // On the machine itself, aliases decide.
+    if !words(&server.text_with_machine("mydestination")?).iter().any(|own| own.eq_ignore_ascii_case(&origin)) {
+        let what = format!("the domain {origin} for recipients without a domain, as myorigin gives it");
+        findings.leave(what, command!("posthousectl settings set", format!("postmaster=postmaster@{origin}")));
+    }
+    Ok(Keys::new())
 }
