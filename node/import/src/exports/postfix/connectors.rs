@@ -171,7 +171,8 @@ fn tls(server: &Parameters) -> Result<Keys, InputError> {
         "encrypt" | "verify" | "secure" | "fingerprint" => keys.push(("require_tls".to_owned(), true.into())),
         "" if server.is_on("smtpd_enforce_tls")? => keys.push(("require_tls".to_owned(), true.into())),
         "none" => keys.push(("auth_mechanism".to_owned(), json!(["none"]))),
-        _ => {}
+        "" | "may" => {}
+        _ => return Err(server.unknown_value("smtpd_tls_security_level", "none, may or encrypt")),
     }
     Ok(keys)
 }

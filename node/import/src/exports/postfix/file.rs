@@ -190,7 +190,17 @@ impl Parameters {
     /// # Errors
     /// As [`Self::text`].
     pub(super) fn is_on(&self, name: &str) -> Result<bool, InputError> {
-        Ok(self.text(name)?.eq_ignore_ascii_case("yes"))
+        match self.text(name)?.to_ascii_lowercase().as_str() {
+            "yes" => Ok(true),
+            "no" | "" => Ok(false),
+            _ => Err(self.unknown_value(name, "yes or no")),
+        }
+    }
+
+    /// The error for a value that is none of the `known` words. To guess could switch TLS off.
+    pub(super) fn unknown_value(&self, name: &str, known: &str) -> InputError {
+        let what = format!("{name} = {} is not valid", self.written(name));
+        wrong(&self.place(name), what, format!("it is {known}; in Postfix, # begins no comment there"), "correct it")
     }
 
     /// Whether a domain in a list or table of this feature also stands for its subdomains.

@@ -233,7 +233,8 @@ fn tls(server: &Parameters, findings: &mut Findings) -> Result<&'static str, Inp
             "verified"
         }
         "none" => "off",
-        _ => "opportunistic",
+        "" | "may" | "dane" => "opportunistic",
+        _ => return Err(server.unknown_value("smtp_tls_security_level", "none, may, encrypt, dane, verify or secure")),
     };
     for name in ["smtp_tls_CAfile", "smtp_tls_CApath"].into_iter().filter(|name| tls == "verified" && server.has(name))
     {

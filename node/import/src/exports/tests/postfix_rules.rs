@@ -151,3 +151,11 @@ fn exempt_clients_get_no_rate_limit() {
     let some = rates(&format!("{limited}smtpd_client_event_limit_exceptions = 10.0.0.0/28\n"));
     assert_eq!(Vec::from_iter(some), ["default true", "mynetworks true", "mynetworks-unlimited false"]);
 }
+
+#[test]
+fn an_unknown_word_stops_the_import() {
+    for line in ["smtp_tls_security_level = encrypt", "smtpd_tls_security_level = encrypt", "smtp_enforce_tls = yes"] {
+        assert!(postfix(&format!("{line}\n"), &[]).is_ok(), "{line}");
+        assert!(postfix(&format!("{line} # office\n"), &[]).is_err(), "{line}");
+    }
+}
