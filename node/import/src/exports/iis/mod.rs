@@ -107,6 +107,10 @@ fn export(
     }
 }
 
+/// The name in IIS, our name, and our highest value.
+const LIMITS: [(&str, &str, &str); 2] =
+    [("MaxMessageSize", "max_message_size", "2147483647"), ("MaxRecipients", "max_recipients_per_message", "512000")];
+
 /// Values without a counterpart that is carried over: what does the same here.
 const ELSEWHERE: [(&str, &str); 3] = [
     ("MasqueradeDomain", "posthousectl connector set NAME --rewrite-sender ADDRESS"),
@@ -267,11 +271,13 @@ fn version(
         ("permission_groups".to_owned(), json!(["anonymous_users"])),
         ("rights".to_owned(), json!([ANONYMOUS_RELAY])),
     ]);
-    for (theirs, ours) in [("MaxMessageSize", "max_message_size"), ("MaxRecipients", "max_recipients_per_message")] {
-        if let Some(value) = server.number(theirs).filter(|value| *value > 0) {
-            keys.push((ours.to_owned(), value.into()));
-        }
+    for (theirs, ours, widest) in LIMITS {
+        // In IIS, 0 is no limit.
+        let value = server.number(theirs).map(|value| if value == 0 { widest.to_owned() } else { value.to_string() });
+        keys.extend(value.map(|value| (ours.to_owned(), value.into())));
     }
+    // IIS has no limit for the connections of one client.
+    keys.push(("max_inbound_connection_per_source".to_owned(), "unlimited".into()));
     line_endings::repair(&mut keys);
     let ports = ports(server, findings);
     findings.leave_services(&original, &ports);
