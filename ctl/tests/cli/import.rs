@@ -95,6 +95,12 @@ pub(super) fn with_files(dir: &Path, product: &str, files: &[(&str, &str)]) -> S
 }
 
 #[test]
+fn limits_of_each_server_are_named_with_their_sum() {
+    let Written { report, .. } = Written::by(&format!("{} --prefer all,EX01", exchange(&ALL)));
+    assert!(report.to_string().contains("connector set relay --max-inbound-connection-per-source "), "{report:#}");
+}
+
+#[test]
 fn differing_servers_need_a_decision_and_each_difference_is_shown() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("relay.d");

@@ -21,6 +21,8 @@ use super::servers::DEFAULT;
 use super::source::Source;
 use super::unread::NOT_READ;
 use super::versions::{ANONYMOUS_RELAY, Relay, Version, ports};
+use crate::configuration::field;
+use crate::configuration::fields::text;
 use crate::configuration::imported::{Keys, connector_keys};
 use rights::{Grants, Rights, anonymous_rights, server_and_name};
 use sending::{domains, routes};
@@ -107,6 +109,7 @@ pub(super) fn read(source: &Source, files: &[PathBuf], findings: &mut Findings) 
             findings.leave_for(&version.name, what, set);
         }
     }
+    leave_shared_limits(&found.versions, findings);
     found.objects.extend(routes(&sending, findings)?);
     for record in accepted.iter().chain(&sending) {
         record.asked.list_others(
@@ -123,6 +126,30 @@ pub(super) fn read(source: &Source, files: &[PathBuf], findings: &mut Findings) 
         );
     }
     Ok(found)
+}
+
+/// Exchange counts connections and messages on each server, and a cluster on all nodes together. So a client behind a
+/// load balancer could use the sum of the servers' limits.
+fn leave_shared_limits(versions: &[Version], findings: &mut Findings) {
+    let limits = [
+        ("max_inbound_connection_per_source", "--max-inbound-connection-per-source", 20),
+        ("message_rate_limit", "--message-rate-limit", 0),
+    ];
+    let mut by_name = BTreeMap::<&str, Vec<&Keys>>::new();
+    for version in versions.iter().filter(|version| Relay::of(&version.keys) == Relay::External) {
+        by_name.entry(&version.name).or_default().push(&version.keys);
+    }
+    for (name, servers) in by_name.into_iter().filter(|(_, servers)| servers.len() > 1) {
+        for (key, flag, usual) in limits {
+            let limit = |keys: &&Keys| field(keys, key).map_or(Some(usual), |value| text(value).parse::<u64>().ok());
+            let Some(sum @ 1..) = servers.iter().map(limit).sum::<Option<u64>>() else { continue };
+            let what = format!(
+                "{key} of all {} servers together on connector {name}, which the cluster counts once",
+                servers.len()
+            );
+            findings.leave_for(name, what, command!("posthousectl connector set", name).option(flag, [sum]));
+        }
+    }
 }
 
 /// Server and name of a connector.
