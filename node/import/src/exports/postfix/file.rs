@@ -327,7 +327,7 @@ impl Parameters {
             let cause = format!("{} cannot be read", file.display());
             let fix = format!(
                 "copy {path} from the server into {}, or name its directory: --tables DIR",
-                self.tables.display()
+                std::path::absolute(self.tables.join(".")).as_deref().unwrap_or(&self.tables).display()
             );
             wrong(&place, what, cause, fix)
         })?;
