@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, StatusCode};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use posthouse_client::time_zone;
 use posthouse_policy::state::Task;
 use posthouse_proto::v1::{self, visitors_client::VisitorsClient};
@@ -12,7 +12,7 @@ use posthouse_proto::v1::{self, visitors_client::VisitorsClient};
 use crate::caller::{Arrival, Caller};
 use crate::failure::Failure;
 use crate::limits::{in_time, in_turn, read, turn};
-use crate::params::{FILE_BYTES_MAX, Params, url};
+use crate::params::{FILE_BYTES_MAX, Params, upload_too_large, url};
 use crate::response::{Response, response, set};
 use crate::routes::{self, Route};
 use crate::shared::Console;
@@ -116,6 +116,7 @@ async fn page(
     };
     let params = match boundary {
         _ if !is_post => Params::parse(head.uri.query().unwrap_or_default().as_bytes()),
+        Some(_) if is_upload && body.size_hint().lower() > bytes_max as u64 => return Err(upload_too_large()),
         Some(boundary) => Params::parse_upload(read(body, bytes_max).await?, boundary).await?,
         None => Params::parse(&read(body, bytes_max).await?),
     };

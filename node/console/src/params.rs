@@ -71,8 +71,7 @@ impl Params {
                 break;
             }
         }
-        let cause = format!("the limit is {} MB in {FIELDS_MAX} files and fields", FILE_BYTES_MAX >> 20);
-        Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "the upload is too large", cause))
+        Err(upload_too_large())
     }
 
     pub(crate) fn files(&self) -> &[Upload] {
@@ -145,4 +144,9 @@ pub(crate) fn url(path: &str, fields: &[(&str, &str)]) -> String {
         query if query.is_empty() => path.to_owned(),
         query => format!("{path}?{query}"),
     }
+}
+
+pub(crate) fn upload_too_large() -> Failure {
+    let cause = format!("the limit is {} MB in {FIELDS_MAX} files and fields", FILE_BYTES_MAX >> 20);
+    Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "the upload is too large", cause)
 }

@@ -183,7 +183,8 @@ fn bad_exports_are_refused(site: &Site) {
         ("<Objs><Obj>".to_owned(), 400, "ends inside an element"),
         ("<a>".repeat(1000), 400, "inside each other"),
         ("[".repeat(1000), 400, "not JSON"),
-        (" ".repeat((16 << 20) + 1), 413, "too large"),
+        (" ".repeat((16 << 20) + 1), 413, "limit is 16 MB"),
+        (" ".repeat(30 << 20), 413, "limit is 16 MB"),
     ] {
         site.review(&[site.file("export", text)]).has(status, &[words]);
     }
