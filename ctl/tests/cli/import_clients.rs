@@ -272,11 +272,21 @@ fn a_log_of_iis_names_its_clients() {
         json!({"name": "mfp3", "logins": [], "messages": 1, "recipients": 1, "senders": ["scan+1@corp.example"]});
     assert_client(&import(&[("ex.log", log.as_bytes())], "-o json").exits(0).json(), "10.20.31.7", expected);
     assert!(
-        import(&[("ex.log", log.replace("date ", "").as_bytes())], "")
+        import(&[("ex.log", log.replace("c-ip ", "").as_bytes())], "")
             .exits(8)
             .err
-            .contains("IIS without the column date")
+            .contains("IIS without the column c-ip")
     );
+}
+
+#[test]
+fn the_default_columns_of_iis_give_addresses() {
+    let log = "#Date: 2026-12-09 18:49:30\r\n#Fields: time c-ip cs-method cs-uri-stem sc-status\r\n\
+               18:49:30 10.3.5.1 MAIL - 250\r\n18:49:30 10.3.5.1 DATA - 250\r\n18:49:30 10.3.5.1 DATA - 250\r\n";
+    let expected =
+        json!({"messages": 2, "last_used": "2026-12-09T18:49:30Z", "senders": [], "recipients_outside": null});
+    let listed = import(&[("ex.log", log.as_bytes())], "--domain corp.example -o json");
+    assert_client(&listed.exits(0).json(), "10.3.5.1", expected);
 }
 
 #[test]

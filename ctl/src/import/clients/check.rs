@@ -144,6 +144,10 @@ impl Checker {
         let is_cured = old.is_some() && self.lacks_tls(&request).await?;
         request.tls &= !is_cured;
         let mut findings = self.explain(address, client, &request, way, scope).await?;
+        if client.lacks_recipients && findings.is_empty() {
+            let advice = Advice::words("switch on the column cs-uri-query in IIS, or ask where the client sends to");
+            findings.push(Finding::new(Verdict::Unknown, "its log does not show the recipients", vec![advice]));
+        }
         if is_of_windows {
             let why = format!("{login} logs in with {mechanism}, which the cluster does not offer");
             let basic =

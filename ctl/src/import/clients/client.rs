@@ -21,6 +21,8 @@ pub(super) struct Client {
     pub(super) messages: u64,
     pub(super) recipients_inside: u64,
     pub(super) recipients_outside: u64,
+    /// The log of some messages has neither sender nor recipients.
+    pub(super) lacks_recipients: bool,
     pub(super) busiest_hour: u32,
     pub(super) busiest_day: u32,
     /// A log shows its own SMTP session, and not only a later hop.

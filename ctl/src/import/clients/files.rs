@@ -104,6 +104,8 @@ struct Progress {
     layout: Layout,
     /// The last line `#Log-type`.
     log_type: String,
+    /// The day of the last line `#Date`.
+    day: String,
     /// A record with a line break in a quoted field, and the number of its first line.
     begun: Option<(u64, String)>,
     has_log_line: bool,
@@ -233,7 +235,7 @@ impl Reader {
             _ if text.contains('\0') && progress.has_log_line => Err(Damage::Binary),
             Layout::Tracking(columns) => columns.record(text).and_then(|record| tracking::read(&record, inventory)),
             Layout::Protocol(columns) => columns.record(text).and_then(|record| self.protocol.read(&record, inventory)),
-            Layout::Iis(columns) => self.iis.read(columns, text, inventory),
+            Layout::Iis(columns) => self.iis.read(columns, &progress.day, text, inventory),
             // Half of a login is another login.
             Layout::Syslog if line.is_unfinished && text.contains(" sasl_") => Err(Damage::Unfinished),
             Layout::Syslog => self.postfix.read(text, written, inventory).map(|is_of_postfix| {
@@ -277,6 +279,8 @@ impl Progress {
     fn read_header(&mut self, line: &str) -> Result<bool, Stop> {
         if let Some(log_type) = line.strip_prefix("#Log-type:") {
             self.log_type = log_type.trim_matches([' ', ',']).chars().take(80).collect();
+        } else if let Some(time) = line.strip_prefix("#Date:") {
+            self.day = time.trim().chars().take("2026-12-09".len()).collect();
         } else if let Some(columns) = Columns::parse(line).filter(|_| !line.contains(',')) {
             if let Some(column) = columns.lacks(&iis::COLUMNS) {
                 return Err(Stop::Unread(format!(

@@ -8,14 +8,22 @@ use super::inventory::{Inventory, LogKind};
 use super::message::{Access, Message, Recipients, Source, address};
 use super::protocol::path;
 
-pub(super) const COLUMNS: [&str; 6] = ["date", "time", "c-ip", "cs-method", "cs-uri-query", "sc-status"];
+/// The columns that are needed. IIS writes no others by default.
+pub(super) const COLUMNS: [&str; 4] = ["time", "c-ip", "cs-method", "sc-status"];
 
 /// Sender and recipients, by client. Sessions that a client has at once share them.
 #[derive(Default)]
 pub(super) struct IisLog(Open<(String, Recipients)>);
 
 impl IisLog {
-    pub(super) fn read(&mut self, columns: &Columns, line: &str, inventory: &mut Inventory) -> Result<(), Damage> {
+    /// `day` is that of the last line `#Date`, for a log without the column `date`.
+    pub(super) fn read(
+        &mut self,
+        columns: &Columns,
+        day: &str,
+        line: &str,
+        inventory: &mut Inventory,
+    ) -> Result<(), Damage> {
         if line.contains(" OutboundConnection") {
             return Ok(());
         }
@@ -26,7 +34,7 @@ impl IisLog {
         if !["EHLO", "HELO", "MAIL", "RCPT", "DATA", "BDAT"].contains(&verb.as_str()) {
             return Ok(());
         }
-        let time = format!("{}T{}Z", field("date"), field("time"));
+        let time = format!("{}T{}Z", if field("date").is_empty() { day } else { field("date") }, field("time"));
         let at = time.parse().map_err(|_| Damage::Time(short(&time)))?;
         inventory.add_line(LogKind::Iis, at);
         if field("sc-status") != "250" {
@@ -38,6 +46,12 @@ impl IisLog {
             connector: short(field("s-sitename")),
             ..Source::new(address(field("c-ip"))?, Access::Unknown { has_login: false })
         };
+        if columns.lacks(&["cs-uri-query"]).is_some() {
+            if matches!(verb.as_str(), "DATA" | "BDAT") {
+                inventory.add_bare_message(&source, at);
+            }
+            return Ok(());
+        }
         let (client, mailbox) = (key((source.address, &source.helo)), path(argument).trim_matches('+').to_owned());
         match (verb.as_str(), self.0.get(client)) {
             ("MAIL", Some((sender, _))) => *sender = mailbox,

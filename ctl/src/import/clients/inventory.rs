@@ -150,6 +150,14 @@ impl Inventory {
         Some(address)
     }
 
+    /// Counts a message of which the log has only the client.
+    pub(super) fn add_bare_message(&mut self, source: &Source, at: Timestamp) {
+        if let Some(client) = self.add_use(source, at).and_then(|address| self.clients.get_mut(&address)) {
+            client.lacks_recipients = true;
+            self.count_message(source.address, at);
+        }
+    }
+
     pub(super) fn add_message(&mut self, message: &Message) {
         let Message { source, at, recipients, .. } = message;
         let Some(client) = self.add_use(source, *at).and_then(|address| self.clients.get_mut(&address)) else { return };
@@ -178,14 +186,17 @@ impl Inventory {
             self.counted.insert(message_key, [inside.max(recipients.inside), outside.max(recipients.outside)]);
         }
         if before.is_none() {
-            client.messages += 1;
-            let hour = (client.number, i32::try_from(at.as_second().div_euclid(HOUR_SECS)).unwrap_or_default());
-            if self.hours.contains_key(&hour)
-                || self.bounds.allow(self.hours.len(), LOG_HOURLY_COUNTS_MAX, Bound::Hours)
-            {
-                let count = self.hours.entry(hour).or_default();
-                *count = count.saturating_add(1);
-            }
+            self.count_message(source.address, *at);
+        }
+    }
+
+    fn count_message(&mut self, address: IpAddr, at: Timestamp) {
+        let Some(client) = self.clients.get_mut(&address) else { return };
+        client.messages += 1;
+        let hour = (client.number, i32::try_from(at.as_second().div_euclid(HOUR_SECS)).unwrap_or_default());
+        if self.hours.contains_key(&hour) || self.bounds.allow(self.hours.len(), LOG_HOURLY_COUNTS_MAX, Bound::Hours) {
+            let count = self.hours.entry(hour).or_default();
+            *count = count.saturating_add(1);
         }
     }
 

@@ -258,6 +258,7 @@ impl Row {
                 logins.insert("unknown account".to_owned());
             }
         }
+        let has_domains = has_domains && !client.lacks_recipients;
         let ways = || client.ways.values();
         let senders: BTreeSet<&str> =
             ways().flat_map(|way| &way.senders).map(|sender| if sender.is_empty() { "<>" } else { sender }).collect();
