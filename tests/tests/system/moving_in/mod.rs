@@ -8,6 +8,7 @@ mod directory;
 mod import_clients;
 mod lockout;
 mod narrow;
+mod postfix_judge;
 mod postfix_tables;
 mod quotas;
 mod saved_files;
