@@ -5,6 +5,7 @@ mod clients;
 mod connector_settings;
 mod connectors;
 mod extensions;
+mod fixes;
 mod headers;
 mod limits;
 mod many_ranges;
