@@ -16,9 +16,9 @@ use crate::visit::Visit;
 const WAYS: [[&str; 7]; 5] = [
     ["microsoft", "mailbox", "Mailbox with OAuth2", "For most sites", "anyone", "10,000 recipients a day", "a licensed mailbox"],
     ["microsoft", "connector", "Connector", "For more mail, or many senders", "anyone", "as your tenant allows", "a public certificate or a fixed address"],
-    ["microsoft", "hve", "High Volume Email", "For much mail to colleagues", "your own mailboxes only", "high, and billed by Microsoft", "an account with a billing policy"],
+    ["microsoft", "hve", "High Volume Email", "For much mail to colleagues", "your own mailboxes only", "high, 10 MB a message, and billed by Microsoft", "an account with a billing policy"],
     ["google", "connector", "SMTP relay service", "The simplest", "anyone", "as your Workspace allows", "fixed public addresses"],
-    ["google", "mailbox", "Gmail with OAuth2", "Without a fixed address", "anyone", "10,000 recipients a day", "a mailbox and a service account"],
+    ["google", "mailbox", "Gmail with OAuth2", "Without a fixed address", "anyone", "2,000 messages and 10,000 recipients a day", "a mailbox and a service account"],
 ];
 
 /// The title of a step, what to do, and its fields.
@@ -99,7 +99,7 @@ impl Guide<'_> {
         let commands = format!(
             "Connect-ExchangeOnline\n\
              New-ServicePrincipal -AppId {client} `\n  -ObjectId {object} -DisplayName posthouse\n\
-             New-ManagementScope -Name posthouse `\n  -RecipientRestrictionFilter \"PrimarySmtpAddress -eq '{user}'\"\n\
+             New-ManagementScope -Name posthouse `\n  -RecipientRestrictionFilter \"EmailAddresses -eq '{user}'\"\n\
              New-ManagementRoleAssignment -Role 'Application SMTP.SendAsApp' `\n  -App {object} -CustomResourceScope posthouse\n\
              Set-CASMailbox -Identity {user} -SmtpClientAuthenticationDisabled $false"
         );
