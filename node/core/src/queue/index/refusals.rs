@@ -1,6 +1,7 @@
 //! What refusals that are not about a message mean for the other messages of its destination.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use posthouse_runtime::clock::rfc3339;
 use posthouse_storage::spool::MessageId;
@@ -85,13 +86,14 @@ impl QueueIndex {
     /// Why a message that is ready waits, if its next hop refused others before it.
     pub(in crate::queue) fn obstacle(&self, id: MessageId, now_ms: i64) -> Option<String> {
         let entry = self.messages.get(&id)?;
-        let mut ready = entry.parts.iter().filter(|part| part.state == MessageState::Ready);
-        if let Some(limit) = ready.clone().find_map(|part| self.destinations.get(part.destination)?.daily_limit()) {
+        let ready = entry.parts.iter().filter(|part| part.state == MessageState::Ready);
+        let ready: BTreeSet<DestinationId> = ready.map(|part| part.destination).collect();
+        if let Some(limit) = ready.iter().find_map(|one| self.destinations.get(*one)?.daily_limit()) {
             return Some(limit);
         }
-        let (refusal, next_ms) = ready.find_map(|part| {
-            let destination = self.destinations.get(part.destination).filter(|one| one.is_limited())?;
-            destination.obstacle(&self.scope(id, part.destination)?, now_ms)
+        let (refusal, next_ms) = ready.into_iter().find_map(|one| {
+            let destination = self.destinations.get(one).filter(|destination| destination.is_limited())?;
+            destination.obstacle(&self.scope(id, one)?, now_ms)
         })?;
         Some(refusal.with_details(&match next_ms {
             Some(next_ms) => format!("next attempt at {}", rfc3339(next_ms)),

@@ -9,8 +9,11 @@ const WORDS_COMPARED: usize = 6;
 /// Whether an outcome is a permanent refusal that could as well have met any other message.
 pub(in crate::queue) fn may_be_block(outcome: &Outcome) -> bool {
     let Outcome::Failed { reply, is_about_recipient: came_to_rcpt } = outcome else { return false };
-    let is_about_message = || names_size(reply) || names_missing_user(reply) || has_own_code(reply, *came_to_rcpt);
-    reply.is_received && (is_sending_limit(outcome) || !is_about_message())
+    // To `MAIL` or the data, a disabled user is more likely our own account.
+    let is_about_mailbox = reply.enhanced.is_some_and(|code| matches!((code.subject, code.detail), (1, 1) | (2, 2)));
+    let is_missing_user = (*came_to_rcpt || is_about_mailbox) && names_missing_user(reply);
+    let is_about_message = is_missing_user || names_size(reply) || has_own_code(reply, *came_to_rcpt);
+    reply.is_received && (is_sending_limit(outcome) || !is_about_message)
 }
 
 /// Whether the code of a reply is about this very recipient or message (RFC 3463), and no word contradicts it.
@@ -52,9 +55,21 @@ fn names_missing_user(reply: &Reply) -> bool {
             "disabled",
             "deactivated",
             "inactive",
-            "full",
+            "mailbox full",
+            "is full",
         ])
-        && !has(&["sender", "from address", "client", "your ", "auth", "login", "password", "ip address", "helo"])
+        && !has(&[
+            "sender",
+            "from address",
+            "client",
+            "your ",
+            "account",
+            "auth",
+            "login",
+            "password",
+            "ip address",
+            "helo",
+        ])
 }
 
 /// Whether a reply says that the account or the sender has sent too much.

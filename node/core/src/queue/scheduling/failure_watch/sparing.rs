@@ -90,7 +90,8 @@ impl Sparing {
         may_be_account: bool,
         now_ms: i64,
     ) -> bool {
-        let known = self.key_of(mail).or_else(|| self.holds.get_key_value(&mail.sender).map(|(key, _)| key)).cloned();
+        let own = self.holds.get_key_value(&mail.sender).map(|(key, _)| key);
+        let known = if may_be_account { self.key_of(mail).or(own) } else { own }.cloned();
         let is_new = known.is_none() && !(may_be_account && self.growing.is_some());
         let key = match known {
             Some(key) => key,
@@ -146,15 +147,34 @@ impl Sparing {
         self.growing.take_if(|key| self.holds.get(key).is_none_or(is_later));
 
         let mut has_ended = false;
-        for key in [None, mail.sender.clone()] {
-            if self.holds.get(&key).is_some_and(|hold| is_later(hold) && hold.scope.contains_kind(mail)) {
-                self.released.extend(self.holds.remove(&key).into_iter().flat_map(Hold::into_messages));
-                // The correction at the provider may be for other senders, too.
-                self.paused_until_ms = 0;
-                has_ended = true;
+        for key in [mail.sender.clone(), None] {
+            let ends = self.holds.get(&key).is_some_and(|hold| is_later(hold) && hold.scope.contains_kind(mail));
+            if !ends {
+                continue;
             }
+            let Some(hold) = self.holds.remove(&key) else { continue };
+            if hold.difference(mail) == Difference::Sender && !hold.refusal.is_about_speed() {
+                self.split(&hold);
+            }
+            self.released.extend(hold.into_messages());
+            // The correction at the provider may be for other senders, too.
+            self.paused_until_ms = 0;
+            has_ended = true;
         }
         has_ended
+    }
+
+    /// Gives each refused sender a hold of its own, with a probe that is due, when another sender was accepted. Otherwise
+    /// their next refusals would hold all mail again.
+    fn split(&mut self, ended: &Hold) {
+        for (_, refused) in ended.refused.iter().filter(|(_, refused)| refused.sender.is_some()) {
+            let new = || Hold {
+                tried_ms: ended.since_ms - REFUSED_RETRY_MS,
+                ..Hold::new(refused, ended.refusal.clone(), ended.since_ms)
+            };
+            let hold = self.holds.entry(refused.sender.clone()).or_insert_with(new);
+            hold.scope = hold.scope.with(refused);
+        }
     }
 
     /// Keeps a message back if a hold covers it, and returns when the hold's next probe is due. Otherwise it may be
@@ -245,9 +265,9 @@ impl Sparing {
         self.holds.values().flat_map(|hold| &hold.kept_back).map(VecDeque::len).sum()
     }
 
-    /// The key of the hold that covers a message.
+    /// The key of the hold that covers a message; that of its own sender first.
     fn key_of(&self, mail: &MailScope) -> Option<&Option<ReversePath>> {
-        let found = [&None, &mail.sender].into_iter().filter_map(|key| self.holds.get_key_value(key));
+        let found = [&mail.sender, &None].into_iter().filter_map(|key| self.holds.get_key_value(key));
         found.filter(|(_, hold)| hold.scope.contains(mail)).map(|(key, _)| key).next()
     }
 }

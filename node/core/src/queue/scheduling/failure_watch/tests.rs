@@ -231,6 +231,26 @@ fn two_refused_senders_delay_a_third_by_little() {
 }
 
 #[test]
+fn two_refused_senders_hold_a_third_only_once() {
+    let sender = |n| if n % 10 == 9 { "good".to_owned() } else { format!("over{}", n % 2) };
+    let messages = (0..).map(|n| mail(1, &format!("{}@corp.example", sender(n)), &format!("r{n}@far.example")));
+    let Provider { refused, accepted, .. } = Provider::run(messages, 800, |mail| is_from(mail, "over"));
+    assert!(accepted.iter().all(|(number, second)| *number < 40 || *number as i64 == *second), "{accepted:?}");
+    assert!(accepted.len() == 80 && refused.len() <= 12, "{refused:?}");
+}
+
+#[test]
+fn accepted_mail_sends_no_counted_refusal_again() {
+    let mut route = Route::default();
+    let refuse = |route: &mut Route| route.refuses_as(1, |refused| refused.reason = Some("not this sender"));
+    assert!(refuse(&mut route));
+    route.accepts(2);
+    assert!(route.probes_after(0) == [1] && refuse(&mut route));
+    route.accepts(3);
+    assert_eq!(route.probes_after(PROBE_MS), [0; 0]);
+}
+
+#[test]
 fn many_refused_senders_are_probed_in_turn() {
     let sender = |n: u64| if n % 2 == 1 { "good".to_owned() } else { format!("wrong{}", n % 200) };
     let messages = (0..400).map(|n| mail(1, &format!("{}@corp.example", sender(n)), "r@far.example"));
@@ -288,6 +308,8 @@ fn refusals_of_a_recipient_or_of_a_size_are_no_block() {
         (550, Some((2, 1)), "Recipient limit reached", true, true),
         (550, Some((4, 6)), "Try tomorrow", true, true),
         (552, None, "Kontingent aufgebraucht", false, true),
+        (554, Some((7, 1)), "Mailbox disabled", false, true),
+        (550, Some((7, 1)), "User account is disabled", true, true),
         (550, None, "No such user", true, false),
         (550, None, "<user@corp.example> unknown", true, true),
         (550, None, "Kontingent aufgebraucht", true, true),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use posthouse_storage::spool::MessageId;
 
-use super::{Answered, MailScope};
+use super::{Answered, MailScope, REFUSED_RETRY_MS};
 
 /// Time between two probes.
 pub(in crate::queue) const PROBE_MS: i64 = 60_000;
@@ -37,6 +37,8 @@ pub(super) struct Group {
     accepted_ms: Option<i64>,
     /// Messages that were accepted after they had waited here.
     passed: usize,
+    /// Until when it sends no probe, because the provider has counted a probe that accepted mail had caused.
+    quiet_until_ms: i64,
     messages: BTreeMap<MessageId, Refusal>,
     /// The messages that have not been probes since their refusal, the earliest first.
     turns: BTreeSet<(i64, MessageId)>,
@@ -62,6 +64,7 @@ impl Waiting {
         if self.groups.is_empty() {
             self.probe_at_ms = now_ms.saturating_add(PROBE_MS);
         }
+        let is_own_cause = last.is_counted && self.is_passed_over(message);
         let mut kind = message.scope.kind();
         if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&kind) {
             kind = MailScope::default();
@@ -81,6 +84,9 @@ impl Waiting {
         let group = self.groups.entry(Arc::clone(&kind)).or_default();
         message.next_hop.clone_into(&mut group.next_hop);
         group.last = last;
+        if is_own_cause {
+            group.quiet_until_ms = now_ms.saturating_add(REFUSED_RETRY_MS);
+        }
         group.refused_since_ms.get_or_insert(now_ms);
         group.remove(message.id);
         group.messages.insert(message.id, Refusal { at_ms: now_ms, passed: group.passed });
@@ -117,6 +123,7 @@ impl Waiting {
         group.refused_since_ms = None;
         if group.messages.contains_key(&message.id) {
             group.passed += 1;
+            group.quiet_until_ms = 0;
         } else {
             group.accepted_ms = Some(message.began_ms);
             self.add_probes(Some(&kind), 1);
@@ -176,18 +183,25 @@ impl Waiting {
             }
         }
 
+        // Not if the clock was set back.
+        let is_awake = |group: &Group| !(1..=REFUSED_RETRY_MS).contains(&group.quiet_until_ms.saturating_sub(now_ms));
         let mut has_others = true;
         for kind in std::mem::take(&mut self.due) {
-            let is_sent = kind.and_then(|kind| self.groups.get_mut(&kind)).is_some_and(|group| group.probe(retry));
+            let group = kind.and_then(|kind| self.groups.get_mut(&kind));
+            let is_sent = group.is_some_and(|group| is_awake(group) && group.probe(retry));
             if !is_sent && has_others {
-                has_others = self.probe_next_group(|_| true, retry);
+                has_others = self.probe_next_group(is_awake, retry);
             }
         }
         if self.is_empty() { None } else { Some(self.probe_at_ms) }
     }
 
     /// Returns whether any group had a probe.
-    fn probe_next_group(&mut self, may_probe: fn(&Group) -> bool, retry: &mut impl FnMut(MessageId) -> bool) -> bool {
+    fn probe_next_group(
+        &mut self,
+        may_probe: impl Fn(&Group) -> bool,
+        retry: &mut impl FnMut(MessageId) -> bool,
+    ) -> bool {
         for _ in 0..self.turns.len() {
             self.turns.rotate_left(1);
             let group = self.turns.back().and_then(|kind| self.groups.get_mut(kind));
