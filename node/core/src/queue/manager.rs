@@ -11,7 +11,7 @@ use posthouse_runtime::shutdown::Scope;
 use posthouse_smtp::mail::BARE_POSTMASTER;
 use posthouse_storage::spool::{Arrival, MessageId, Spool};
 
-use super::attempt::new_sender::{have_other_rewrites, sender_today};
+use super::attempt::new_sender::{Rewrites, have_other_rewrites};
 use super::attempt::worker;
 use super::flow::census;
 use super::handle::QueueHandle;
@@ -49,6 +49,7 @@ struct Dispatcher {
     view: Arc<StateView>,
     retry_wait_max_ms: i64,
     rules_until_ms: Option<i64>,
+    rewrites: Rewrites,
     /// Older messages may have been stored under other rewrites.
     rewrites_since_ms: i64,
     clock: WallClock,
@@ -60,6 +61,7 @@ async fn dispatch(shared: Arc<QueueShared>) {
     let mut dispatcher = Dispatcher {
         retry_wait_max_ms: retry_wait_max_ms(&shared.deps.settings, &view),
         rules_until_ms: None,
+        rewrites: Rewrites::of(&view),
         rewrites_since_ms: now_ms(),
         clock: WallClock::new(now_ms(), uptime_ms()),
         shared: Arc::clone(&shared),
@@ -104,7 +106,8 @@ impl Dispatcher {
     fn add(&self, index: &mut QueueIndex, arrival: Arrival) {
         let mut sender = None;
         if arrival.id.made_at_ms() < self.rewrites_since_ms {
-            sender = sender_today(&self.view, &arrival.connector, &arrival.sender, arrival.original_sender.as_ref());
+            sender =
+                self.rewrites.sender(&self.view, &arrival.connector, &arrival.sender, arrival.original_sender.as_ref());
         }
         index.add_as(arrival, sender);
     }
@@ -126,7 +129,8 @@ impl Dispatcher {
         }
         if !Arc::ptr_eq(&newest, &self.view) && have_other_rewrites(&self.view.state, &newest.state) {
             self.rewrites_since_ms = now;
-            index.change_senders(&newest, now);
+            self.rewrites = Rewrites::of(&newest);
+            index.change_senders(&newest, &self.rewrites, now);
         }
         self.view = newest;
         let rules = ActiveRules::in_force(&self.view.state, now);

@@ -1,25 +1,37 @@
 //! Lets a waiting message follow a rewrite that was corrected after it had been accepted. The stored message stays as it
 //! is; each attempt changes what it sends.
 
-use posthouse_policy::address::MapKind;
-use posthouse_policy::connector::{rewrite_of, sender_of};
+use std::sync::Arc;
+
+use posthouse_policy::connector::sender_of;
 use posthouse_policy::state::{ClusterState, StateView};
 use posthouse_smtp::mail::ReversePath;
 use posthouse_storage::spool::MessageRecord;
 
-/// The sender by the rewrites of today, if they may change the message. `original` is the client's own sender, where the
-/// `stored` sender is a result of a rewrite.
-pub(in crate::queue) fn sender_today(
-    view: &StateView,
-    connector: &str,
-    stored: &ReversePath,
-    original: Option<&ReversePath>,
-) -> Option<ReversePath> {
-    let connector = &view.state.connectors.get(connector)?.value;
-    let own = original.unwrap_or(stored);
-    let sender = sender_of(connector, own, view);
-    let changes_author = || rewrite_of(connector, own.mailbox()?, view).map(|rewritten| rewritten.from_line);
-    (sender != *stored || changes_author() == Some(true)).then_some(sender)
+/// What is known about the rewrites of today.
+pub(in crate::queue) struct Rewrites {
+    /// A rewrite has `from_line`. Only a message's header shows whether it matches.
+    changes_authors: bool,
+}
+
+impl Rewrites {
+    pub(in crate::queue) fn of(view: &StateView) -> Self {
+        Self { changes_authors: view.state.rewrites.values().any(|rule| rule.value.from_line) }
+    }
+
+    /// The sender of a message, if the rewrites may change the message. `original` is the client's own sender, where the
+    /// `stored` sender is the result of a rewrite.
+    pub(in crate::queue) fn sender(
+        &self,
+        view: &StateView,
+        connector: &str,
+        stored: &ReversePath,
+        original: Option<&ReversePath>,
+    ) -> Option<ReversePath> {
+        let connector = &view.state.connectors.get(connector)?.value;
+        let sender = sender_of(connector, original.unwrap_or(stored), view);
+        (sender != *stored || self.changes_authors && !sender.is_null()).then_some(sender)
+    }
 }
 
 /// Whether the senders of new messages may differ between two states.
@@ -28,8 +40,7 @@ pub(in crate::queue) fn have_other_rewrites(old: &ClusterState, new: &ClusterSta
         let connectors = state.connectors.iter();
         Vec::from_iter(connectors.filter_map(|(name, one)| Some((name.clone(), one.value.rewrite_sender.clone()?))))
     };
-    !std::sync::Arc::ptr_eq(old.rules_of(MapKind::Rewrite), new.rules_of(MapKind::Rewrite))
-        || of_connectors(old) != of_connectors(new)
+    !Arc::ptr_eq(&old.rewrites, &new.rewrites) || of_connectors(old) != of_connectors(new)
 }
 
 /// The record as an attempt with another sender sees it.

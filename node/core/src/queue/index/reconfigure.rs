@@ -12,7 +12,7 @@ use posthouse_storage::spool::{CopyMark, MessageId};
 use super::entry::{DomainPart, Origin};
 use super::{DOMAINS_MAX, FindRoute, Job, QueueIndex};
 use crate::queue::MessageState;
-use crate::queue::attempt::new_sender::sender_today;
+use crate::queue::attempt::new_sender::Rewrites;
 use crate::queue::scheduling::rules::{ActiveRules, RULE_BOUNCES_MAX};
 
 impl QueueIndex {
@@ -39,7 +39,7 @@ impl QueueIndex {
     }
 
     /// Applies new rewrites. Messages that they concern are due at once, on the route of their new sender.
-    pub(in crate::queue) fn change_senders(&mut self, view: &StateView, now_ms: i64) {
+    pub(in crate::queue) fn change_senders(&mut self, view: &StateView, rewrites: &Rewrites, now_ms: i64) {
         self.destinations.clear_queues();
         let Self { messages, origins, counts, due, .. } = self;
         // By the number of the old origin. These numbers are released last, so that none gets a second meaning.
@@ -48,7 +48,7 @@ impl QueueIndex {
         for (id, entry) in messages {
             let new = changed.entry(entry.origin).or_insert_with(|| {
                 let old = origins.get(entry.origin)?;
-                let sender_today = sender_today(view, &old.connector, &old.sender, old.original_sender.as_ref());
+                let sender_today = rewrites.sender(view, &old.connector, &old.sender, old.original_sender.as_ref());
                 (sender_today != old.sender_today).then(|| Origin { sender_today, ..(**old).clone() })
             });
             if let Some(new) = new {
