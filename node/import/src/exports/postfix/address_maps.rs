@@ -261,10 +261,18 @@ impl Postfix {
     }
 
     /// Each name in each domain of a wider rule: Postfix may pass it through both lines, or take the wider one first.
-    fn combinations(patterns: &BTreeMap<AddressPattern, String>, kind: MapKind) -> Vec<(AddressPattern, String)> {
+    /// The names of the canonical tables count too, because Postfix does not look up the result of an alias there.
+    fn combinations(
+        &self,
+        patterns: &BTreeMap<AddressPattern, String>,
+        kind: MapKind,
+    ) -> Vec<(AddressPattern, String)> {
         let is_named =
             |pattern: &&AddressPattern| kind == MapKind::Rewrite || matches!(pattern, AddressPattern::NameAnywhere(_));
-        let names: BTreeSet<&str> = patterns.keys().filter(is_named).filter_map(AddressPattern::name).collect();
+        let tables: &[&Tables] = if kind == MapKind::Alias { &[&self.of_recipients, &self.canonical] } else { &[] };
+        let canonical = tables.iter().flat_map(|tables| tables.lines()).map(|line| &line.pattern);
+        let names: BTreeSet<&str> =
+            patterns.keys().filter(is_named).chain(canonical).filter_map(AddressPattern::name).collect();
         let wide = patterns.iter().filter(|(pattern, _)| pattern.name().is_none() && **pattern != AddressPattern::All);
         let combined = wide.flat_map(|(wide, place)| {
             names.iter().filter_map(move |name| Some((format!("{name}{wide}").parse().ok()?, place.clone())))
@@ -275,7 +283,7 @@ impl Postfix {
     fn rules(&self, kind: MapKind, findings: &mut Findings) -> Rules {
         let own = self.patterns(kind, findings);
         let mut patterns = own.clone();
-        patterns.extend(Self::combinations(&own, kind));
+        patterns.extend(self.combinations(&own, kind));
         let (mut table, mut rules, mut expected) = (BTreeMap::new(), Rules::new(), Vec::new());
         // The widest first, so that a narrower pattern becomes a rule only where it gives something else.
         for (pattern, place) in patterns {
@@ -315,12 +323,14 @@ impl Postfix {
                 }
                 Err(error) => findings.lose(&place, key.to_string(), error.to_string()),
             }
-            expected.push((pattern, place, results));
+            expected.push((pattern, place, results, is_known));
         }
-        for (pattern, place, results) in expected {
+        // A later rule can change what an earlier rule gives.
+        for (pattern, place, results, was_known) in expected {
             let key = RuleKey { pattern, connector: String::new() };
             let given = given(&table, kind, &key.pattern);
-            if rules.contains_key(&key) && !given.as_ref().is_some_and(|given| is_same(given, &results)) {
+            if (was_known || rules.contains_key(&key)) && !given.as_ref().is_some_and(|given| is_same(given, &results))
+            {
                 let why = match given {
                     Some(given) => format!("results are looked up again here, which gives {}", given.join(", ")),
                     None => {
