@@ -61,6 +61,8 @@ pub(super) fn read(
         let destinations = Destinations::read(&server, &logins, findings)?;
         let recipients = Recipients::of(&destinations, findings);
         found.versions.extend(connectors::connectors(&server, &name, &recipients, findings)?);
+        let maps = address_maps::read(&server, findings)?;
+        recipients.name_denied_aliases(&maps.0, findings);
         for domain in recipients.accepted {
             let id = domain.name.trim_start_matches("*.").to_owned();
             if accepted.get(&id).is_none_or(|known| known.name.len() < domain.name.len()) {
@@ -72,7 +74,6 @@ pub(super) fn read(
             Some((routes, of)) => routes.name_differences(of, &own, &name, findings),
             None => used = Some((own, server.file.clone())),
         }
-        let maps = address_maps::read(&server, findings)?;
         if found.servers.len() == 1 {
             (found.aliases, found.rewrites) = maps;
         } else if (&found.aliases, &found.rewrites) != (&maps.0, &maps.1) {

@@ -3,13 +3,16 @@
 
 use std::collections::BTreeSet;
 
+use posthouse_client::address_rules::Rules;
 use posthouse_policy::connector::DomainKind;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::classes::{Class, Region};
 use super::transports::{Destination, Destinations, Domain, Way};
 use crate::configuration::imported::Keys;
 use crate::exports::findings::Findings;
+
+const DENIED: &str = "denied_recipient_domains";
 
 /// What the clients of a server may send to.
 #[derive(Debug)]
@@ -58,6 +61,25 @@ impl Recipients {
             }
         });
         Self { accepted: accepted.collect(), internal, relaying }
+    }
+
+    /// Postfix judges the address of an alias, and a connector's denied domains apply to its results.
+    pub(super) fn name_denied_aliases(&self, aliases: &Rules, findings: &mut Findings) {
+        let lists = self.internal.iter().chain(self.relaying.iter().flatten()).filter(|(key, _)| key == DENIED);
+        let denied: BTreeSet<&str> =
+            lists.filter_map(|(_, list)| list.as_array()).flatten().filter_map(Value::as_str).collect();
+        let wide: BTreeSet<&str> = denied.iter().filter_map(|pattern| pattern.strip_prefix("*.")).collect();
+        for (key, rule) in aliases {
+            let is_denied = |result: &String| {
+                let domain = result.rsplit_once('@').map(|(_, domain)| domain.to_lowercase());
+                domain.is_some_and(|domain| denied.contains(domain.as_str()) || is_under(&domain, &wide))
+            };
+            if let Some(result) = rule.to.iter().map(ToString::to_string).find(is_denied) {
+                let why =
+                    format!("its result {result} is in {DENIED} of a connector, whose clients cannot reach the alias");
+                findings.lose("aliases", key.to_string(), why);
+            }
+        }
     }
 }
 
@@ -124,6 +146,6 @@ fn holes(
 }
 
 fn lists(allowed: Vec<String>, denied: Vec<String>) -> Keys {
-    let lists = [("allowed_recipient_domains", allowed), ("denied_recipient_domains", denied)];
+    let lists = [("allowed_recipient_domains", allowed), (DENIED, denied)];
     lists.into_iter().filter(|(_, list)| !list.is_empty()).map(|(key, list)| (key.to_owned(), json!(list))).collect()
 }
