@@ -69,9 +69,8 @@ impl IndexEntry {
     pub(super) fn scope(&self, destination: DestinationId, origin: &Origin, domains: &Interner<Domain>) -> MailScope {
         let parts = || self.parts.iter().filter(|part| part.destination == destination);
         let recipients = parts().map(|part| part.recipients).fold(RecipientsDigest::default(), RecipientsDigest::and);
-        let only = if parts().count() == 1 { parts().next() } else { None };
-        let domain = only.and_then(|part| domains.get(part.domain));
-        MailScope::of(origin.source, origin.leaves_as(), domain.map(|domain| &**domain), recipients)
+        let domains = parts().filter_map(|part| domains.get(part.domain)).map(|domain| &**domain);
+        MailScope::of(origin.source, origin.leaves_as(), domains, recipients)
     }
 }
 

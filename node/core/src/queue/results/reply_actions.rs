@@ -172,9 +172,8 @@ fn spare_provider(
     let mail = if result.refuses_all {
         MailScope::default()
     } else {
-        let only_domain = if job.domains.len() == 1 { job.domains.first() } else { None };
         let recipients = digest(answers(record, indexes, result).map(|(recipient, _)| recipient));
-        MailScope::of(record.source_addr, sender, only_domain, recipients)
+        MailScope::of(record.source_addr, sender, &job.domains, recipients)
     };
     // With `rewrite_from` the next hop gets all messages from the same sender, except reports.
     let is_rewritten = job.route.as_ref().is_some_and(|route| route.rewrite_from.is_some()) && !sender.is_null();

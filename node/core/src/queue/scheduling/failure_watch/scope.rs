@@ -1,5 +1,6 @@
 //! What refused messages have in common.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
 
 use posthouse_smtp::mail::{Domain, ReversePath};
@@ -11,25 +12,34 @@ pub(in crate::queue) struct MailScope {
     pub(in crate::queue) client: Option<IpAddr>,
     pub(in crate::queue) sender: Option<ReversePath>,
     pub(in crate::queue) domain: Option<Domain>,
+    /// A hash that tells apart messages to several domains.
+    pub(super) domains: Option<u64>,
     /// Whether the recipients are in the sender's domain. Providers have limits for mail to the outside alone.
     is_internal: Option<bool>,
-    recipients: Option<RecipientsDigest>,
+    pub(super) recipients: Option<RecipientsDigest>,
 }
 
 impl MailScope {
-    /// The scope of one message. `domain` is `None` if its recipients are in several domains.
-    pub(in crate::queue) fn of(
+    /// The scope of one message. It has no `domain` if its recipients are in several `domains`.
+    pub(in crate::queue) fn of<'a>(
         client: IpAddr,
         sender: &ReversePath,
-        domain: Option<&Domain>,
+        domains: impl IntoIterator<Item = &'a Domain>,
         recipients: RecipientsDigest,
     ) -> Self {
+        let (mut domain, mut hash) = (None, 0);
+        for (place, one) in domains.into_iter().enumerate() {
+            domain = (place == 0).then_some(one);
+            hash ^= BuildHasherDefault::<DefaultHasher>::default().hash_one(one);
+        }
+
         let own_domain = sender.mailbox().map(|mailbox| mailbox.domain());
         Self {
             // The cluster's own reports have no client.
             client: if sender.is_null() { None } else { Some(client) },
             sender: Some(sender.clone()),
             domain: domain.cloned(),
+            domains: Some(hash),
             is_internal: domain.map(|domain| own_domain == Some(domain)),
             recipients: Some(recipients),
         }
@@ -50,6 +60,7 @@ impl MailScope {
             client: common(&self.client, &other.client),
             sender: common(&self.sender, &other.sender),
             domain: common(&self.domain, &other.domain),
+            domains: common(&self.domains, &other.domains),
             is_internal: common(&self.is_internal, &other.is_internal),
             recipients: common(&self.recipients, &other.recipients),
         }

@@ -17,9 +17,9 @@ use crate::queue::scheduling::refusal::Refusal;
 
 /// Time between two attempts with mail like the refused mail.
 pub(in crate::queue) const REFUSED_RETRY_MS: i64 = 15 * 60_000;
-/// The same for mail that differs from each refused message.
-const UNLIKE_RETRY_MS: i64 = 30_000;
-/// The same for all mail of a hold, if the provider has only asked to slow down.
+/// The same for mail that differs from each refused message. All such attempts of a hold fit into a minute.
+const UNLIKE_RETRY_MS: i64 = 4_000;
+/// The same for like mail, if the provider has only asked to slow down.
 const SLOWED_RETRY_MS: i64 = 15_000;
 /// Time between the probes of different holds. A provider counts the refusals of the account, not those of a sender.
 const PROBES_APART_MS: i64 = 5 * 60_000;
@@ -34,19 +34,19 @@ pub(in crate::queue) type KeptBack = (IpAddr, MessageId);
 enum Difference {
     Sender,
     Domain,
-    ClientOrRecipient,
+    Recipients,
     None,
 }
 
 impl Difference {
-    const ALL: [Self; 4] = [Self::Sender, Self::Domain, Self::ClientOrRecipient, Self::None];
+    const ALL: [Self; 4] = [Self::Sender, Self::Domain, Self::Recipients, Self::None];
 
     /// After so many refusals, the difference is taken to make none.
     fn refusals_max(self) -> usize {
         match self {
             Self::Sender => 5,
             Self::Domain => 3,
-            Self::ClientOrRecipient => 2,
+            Self::Recipients => 3,
             Self::None => 0,
         }
     }
@@ -110,7 +110,7 @@ impl Sparing {
         hold.last_refused = Some(id);
         hold.requested = None;
         let difference = hold.difference(mail);
-        if hold.is_tried_early(difference) {
+        if difference != Difference::None {
             hold.refused.push((difference, mail.clone()));
             // They may be like this message, and are sorted again.
             let unlike = hold.kept_back.iter_mut().take(Difference::None as usize);
@@ -153,7 +153,7 @@ impl Sparing {
                 continue;
             }
             let Some(hold) = self.holds.remove(&key) else { continue };
-            if hold.difference(mail) == Difference::Sender && !hold.refusal.is_about_speed() {
+            if !hold.has_refused(|refused| refused.sender == mail.sender) && !hold.refusal.is_about_speed() {
                 self.split(&hold);
             }
             self.released.extend(hold.into_messages());
@@ -286,31 +286,37 @@ impl Hold {
         }
     }
 
+    /// The first difference that is still taken to make one.
     fn difference(&self, mail: &MailScope) -> Difference {
-        let of_sender = || self.refused.iter().map(|(_, refused)| refused).filter(|one| one.sender == mail.sender);
         // A refusal of the connection or the login has no sender, and concerns each message.
-        if self.refused.iter().any(|(_, refused)| refused.contains(mail)) {
-            Difference::None
-        } else if of_sender().any(|refused| refused.domain == mail.domain) {
-            Difference::ClientOrRecipient
-        } else if of_sender().next().is_some() {
-            Difference::Domain
-        } else {
-            Difference::Sender
+        if self.has_refused(|refused| refused.contains(mail)) {
+            return Difference::None;
         }
+        let is_new_sender = !self.has_refused(|refused| refused.sender == mail.sender);
+        let is_new_domain = !self.has_refused(|refused| refused.domains == mail.domains);
+        let has_new_recipients = !self.has_refused(|refused| refused.recipients == mail.recipients);
+        let refusals = |difference| self.refused.iter().filter(|(other, _)| *other == difference).count();
+        [
+            (Difference::Sender, is_new_sender),
+            (Difference::Domain, is_new_domain),
+            (Difference::Recipients, has_new_recipients),
+        ]
+        .into_iter()
+        .find(|(difference, differs)| *differs && refusals(*difference) < difference.refusals_max())
+        .map_or(Difference::None, |(difference, _)| difference)
     }
 
-    fn is_tried_early(&self, difference: Difference) -> bool {
-        self.refused.iter().filter(|(other, _)| *other == difference).count() < difference.refusals_max()
+    fn has_refused(&self, is_like: impl Fn(&MailScope) -> bool) -> bool {
+        self.refused.iter().any(|(_, refused)| is_like(refused))
     }
 
     fn due_ms(&self, difference: Difference, paused_until_ms: i64) -> i64 {
         if self.requested.is_some() {
             self.tried_ms
+        } else if difference != Difference::None {
+            self.tried_ms.saturating_add(UNLIKE_RETRY_MS)
         } else if self.refusal.is_about_speed() {
             self.tried_ms.saturating_add(SLOWED_RETRY_MS)
-        } else if self.is_tried_early(difference) {
-            self.tried_ms.saturating_add(UNLIKE_RETRY_MS)
         } else {
             self.tried_ms.saturating_add(REFUSED_RETRY_MS).max(paused_until_ms)
         }

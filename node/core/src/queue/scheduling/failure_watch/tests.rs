@@ -223,6 +223,18 @@ fn a_limit_for_the_outside_holds_no_colleague() {
 }
 
 #[test]
+fn a_refused_domain_holds_no_other_for_a_minute() {
+    // A message to several domains does not show which of them is refused.
+    let mut several = mail(1, "s0@corp.example", "r@bad.example");
+    (several.domain, several.domains) = (None, Some(0));
+    let bad = (1..20).map(|n| mail(n, &format!("s{n}@corp.example"), &format!("r{n}@bad.example")));
+    let messages = [several].into_iter().chain(bad).chain([mail(1, "s99@corp.example", "r@good.example")]);
+    let is_bad = |mail: &MailScope| mail.domain.as_ref().is_none_or(|domain| domain.as_str() == "bad.example");
+    let Provider { accepted, .. } = Provider::run(messages, 100, is_bad);
+    assert!(matches!(accepted[..], [(20, ..60)]), "{accepted:?}");
+}
+
+#[test]
 fn two_refused_senders_delay_a_third_by_little() {
     let sender = |n| if n == 300 { "good".to_owned() } else { format!("over{}", n % 2) };
     let messages = (0..).map(|n| mail(n % 2, &format!("{}@corp.example", sender(n)), &format!("r@d{n}.example")));
