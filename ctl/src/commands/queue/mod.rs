@@ -300,12 +300,16 @@ fn note_others(reply: &QueueListReply, format: Format) {
     }
 }
 
+fn is_ahead(time: &str) -> bool {
+    time.parse().is_ok_and(|time: jiff::Timestamp| time > jiff::Timestamp::now())
+}
+
 fn row(message: &QueuedMessage) -> [Cell; 12] {
     let next = match message.state() {
         QueueState::Held => Cell::toned(Tone::Warning, "held"),
         _ if message.awaits_quorum => Cell::toned(Tone::Warning, "quorum"),
         QueueState::Active => "sending".into(),
-        QueueState::Ready => "now".into(),
+        QueueState::Ready if !is_ahead(&message.next_attempt_at) => "now".into(),
         QueueState::Kept => Cell::toned(Tone::Bad, "kept"),
         _ => due(&message.next_attempt_at).into(),
     };

@@ -204,6 +204,9 @@ fn one(reply: &QueueShowReply) -> (String, Rows) {
     fact("connector", &message.connector);
     fact("credential", &reply.user);
     fact("session", &reply.session_id);
+    if reply.recipients.iter().all(|recipient| recipient.last_reply != message.last_error) {
+        fact("waits", &hop_error(&message.last_error));
+    }
     if !reply.held_at.is_empty() {
         fact("held", &format!("{} by {}", short_time(&reply.held_at), reply.held_by));
     }

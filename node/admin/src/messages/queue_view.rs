@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use posthouse_core::queue::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShownMessage};
+use posthouse_core::queue::{MessageState, SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShownMessage};
 use posthouse_policy::route::{QueueAction, QueueRule};
 use posthouse_proto::words::DeliveryState;
 use posthouse_proto::{rpc, v1};
@@ -112,13 +112,16 @@ async fn show(context: &Arc<Context>, request: v1::QueueShowRequest) -> Result<v
 
 fn shown_out(shown: ShownMessage, rule: Option<&QueueRule>) -> v1::QueueShowReply {
     let ShownMessage { listed, record, header } = shown;
+    // A message that is due can be kept back.
+    let earliest_ms =
+        if listed.state == MessageState::Ready { listed.next_attempt_at_ms } else { record.received_at_ms };
     let recipients = record.recipients.iter().map(|recipient| {
         let (state, waits) = match recipient.state {
             RecipientState::Pending => (DeliveryState::Pending, true),
             RecipientState::Delivered => (DeliveryState::Delivered, false),
             RecipientState::Failed => (DeliveryState::Failed, false),
         };
-        let next = recipient.next_attempt_ms.max(record.received_at_ms);
+        let next = recipient.next_attempt_ms.max(earliest_ms);
         v1::QueuedRecipient {
             address: recipient.path.to_string(),
             state: state.into(),

@@ -120,6 +120,13 @@ fn quotas_and_wrong_senders_lose_nothing() {
     });
     // The first two messages, and what was under way at that moment. A delay notification needs no attempt.
     assert!(provider.offered().len() <= 4, "{:?}", provider.offered());
+    let untried = until(SOON, "a message waits without an attempt", || {
+        listed().into_iter().rfind(|message| message["state"] == "ready" && message["attempts"] == 0)
+    });
+    let id = untried["id"].as_str().unwrap();
+    let shown = cluster.ctl.until_it_says(&format!("queue show {id}"), "daily quota is used up");
+    assert!(shown.contains(" in 1"), "{shown}");
+    cluster.ctl.until_it_says(&format!("queue list --id {id}"), " in 1");
 
     is_used_up.store(false, Ordering::SeqCst);
     cluster.ctl.ok(&["queue", "retry", "--domain", "quota.example"]);

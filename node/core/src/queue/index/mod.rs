@@ -20,6 +20,7 @@ use posthouse_smtp::mail::{BARE_POSTMASTER, Domain, ReversePath};
 use posthouse_storage::spool::{Arrival, CopyMark, MessageId, PendingDomain};
 
 use self::entry::{DomainPart, IndexEntry, Origin};
+pub(in crate::queue) use self::refusals::Obstacle;
 use super::MessageState;
 use super::attempt::siblings::{RunningSiblings, Siblings};
 use super::scheduling::destinations::{Began, DestinationId, DestinationKey, Destinations};

@@ -12,6 +12,13 @@ use crate::queue::scheduling::failure_watch::{FailureWatch, MailScope};
 use crate::queue::scheduling::refusal::Refusal;
 use crate::queue::{MessageState, ShareTotals};
 
+/// Why a message that is due is not tried.
+pub(in crate::queue) struct Obstacle {
+    pub(in crate::queue) reason: String,
+    /// When mail like it is tried next, if that is known.
+    pub(in crate::queue) next_ms: Option<i64>,
+}
+
 impl QueueIndex {
     /// The next hop of `job` asked for fewer connections or messages at a time.
     pub(in crate::queue) fn slow_down(&mut self, job: &Job, refusal: Refusal, now_ms: i64) {
@@ -84,20 +91,21 @@ impl QueueIndex {
     }
 
     /// Why a message that is ready waits, if its next hop refused others before it.
-    pub(in crate::queue) fn obstacle(&self, id: MessageId, now_ms: i64) -> Option<String> {
+    pub(in crate::queue) fn obstacle(&self, id: MessageId, now_ms: i64) -> Option<Obstacle> {
         let entry = self.messages.get(&id)?;
         let ready = entry.parts.iter().filter(|part| part.state == MessageState::Ready);
         let ready: BTreeSet<DestinationId> = ready.map(|part| part.destination).collect();
         if let Some(limit) = ready.iter().find_map(|one| self.destinations.get(*one)?.daily_limit()) {
-            return Some(limit);
+            return Some(Obstacle { reason: limit, next_ms: None });
         }
         let (refusal, next_ms) = ready.into_iter().find_map(|one| {
             let destination = self.destinations.get(one).filter(|destination| destination.is_limited())?;
             destination.obstacle(&self.scope(id, one)?, now_ms)
         })?;
-        Some(refusal.with_details(&match next_ms {
+        let reason = refusal.with_details(&match next_ms {
             Some(next_ms) => format!("next attempt at {}", rfc3339(next_ms)),
             None => "it is sent in turn".to_owned(),
-        }))
+        });
+        Some(Obstacle { reason, next_ms })
     }
 }

@@ -69,7 +69,7 @@ impl QueueIndex {
                 && self.scope(id, part.destination).is_some_and(|mail| destination.refuses(&mail));
             waiting.refused_sender += u64::from(is_refused);
             if waiting.obstacle.is_none() && (is_refused || destination.is_held_up(now_ms)) {
-                waiting.obstacle = self.obstacle(id, now_ms);
+                waiting.obstacle = self.obstacle(id, now_ms).map(|obstacle| obstacle.reason);
             }
         }
     }

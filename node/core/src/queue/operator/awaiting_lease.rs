@@ -5,6 +5,7 @@ use posthouse_smtp::smtp::client::Cause;
 use posthouse_storage::spool::{CopyMark, MessageId};
 
 use crate::queue::handle::QueueHandle;
+use crate::queue::index::Obstacle;
 
 /// Up to this number the messages are counted. Beyond it the whole queue counts, so that the index is not locked long.
 const COUNTED_MAX: usize = 20_000;
@@ -32,7 +33,10 @@ impl QueueHandle {
     }
 
     /// Why a message is not tried, if the reason is not in its record.
-    pub(super) fn obstacle(&self, id: MessageId, awaits_lease: bool) -> Option<String> {
-        if awaits_lease { Some(Cause::AwaitsQuorum.to_string()) } else { self.index().obstacle(id, now_ms()) }
+    pub(super) fn obstacle(&self, id: MessageId, awaits_lease: bool) -> Option<Obstacle> {
+        if awaits_lease {
+            return Some(Obstacle { reason: Cause::AwaitsQuorum.to_string(), next_ms: None });
+        }
+        self.index().obstacle(id, now_ms())
     }
 }

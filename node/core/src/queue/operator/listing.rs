@@ -185,6 +185,8 @@ impl QueueHandle {
     fn listed(&self, found: &FoundMessage, record: &MessageRecord) -> QueuedMessage {
         let pending: Vec<_> = record.open_recipients().collect();
         let awaits_quorum = self.awaits_lease(record.id);
+        let obstacle = self.obstacle(record.id, awaits_quorum);
+        let kept_back_until_ms = obstacle.as_ref().and_then(|obstacle| obstacle.next_ms);
         QueuedMessage {
             id: record.id,
             node: self.node_name().to_owned(),
@@ -195,9 +197,9 @@ impl QueueHandle {
             client_ip: record.source_addr,
             size: record.length,
             received_at_ms: record.received_at_ms,
-            next_attempt_at_ms: found.due_ms.max(record.received_at_ms),
+            next_attempt_at_ms: kept_back_until_ms.unwrap_or(found.due_ms).max(record.received_at_ms),
             attempts: pending.iter().map(|recipient| recipient.attempts).max().unwrap_or(0),
-            last_error: self.obstacle(record.id, awaits_quorum).unwrap_or_else(|| last_error(record)),
+            last_error: obstacle.map_or_else(|| last_error(record), |obstacle| obstacle.reason),
             awaits_quorum,
             held_by: self.held_by(record),
             message_id: record.message_id.clone(),

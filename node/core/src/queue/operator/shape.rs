@@ -107,7 +107,9 @@ impl QueueHandle {
                         let lacks_lease = |copy| !(self.shared().deps.has_lease)(copy);
                         let error = |record| match index.copy_mark(message.id).is_some_and(lacks_lease) {
                             true => Cause::AwaitsQuorum.to_string(),
-                            false => index.obstacle(message.id, now).unwrap_or_else(|| last_error(record)),
+                            false => {
+                                index.obstacle(message.id, now).map_or_else(|| last_error(record), |found| found.reason)
+                            }
                         };
                         message.record.as_deref().into_iter().map(error).collect()
                     }
@@ -130,7 +132,7 @@ impl QueueHandle {
             let records = self.spool().records(some.iter().map(|(_, id)| *id).collect()).await?;
             for (row, id) in some {
                 let record = records.iter().find(|record| record.id == *id);
-                let obstacle = self.obstacle(*id, self.awaits_lease(*id));
+                let obstacle = self.obstacle(*id, self.awaits_lease(*id)).map(|obstacle| obstacle.reason);
                 row.last_error = obstacle.or_else(|| record.map(last_error)).unwrap_or_default();
             }
         }
