@@ -64,11 +64,15 @@ fn warning(route: &str, sum: &RefusedMail) -> Warning {
         true => (WarningKind::WaitsForNextHop, format!("it refuses messages{whose}")),
         false => (WarningKind::Waiting, format!("it refuses messages{whose}, and has accepted other mail")),
     };
+    // Not by state: the messages that wait without an attempt are ready.
+    let filters = [("--client-ip", client), ("--sender", sender), ("--domain", domain)];
+    let filters = filters.into_iter().filter(|(_, value)| !value.is_empty());
+    let list = filters.fold(command!("posthousectl queue list"), |list, (flag, value)| list.option(flag, [value]));
     Warning::new(kind, format!("{} {} for {next_hop}", count(*messages), wait(*messages)))
         .because(format!("on route {route}, {what}: {}", reply.chars().take(REPLY_CHARS_MAX).collect::<String>()))
         .about(NEXT_HOP, next_hop)
         .messages(*messages)
-        .remedy("to see which", command!("posthousectl queue list --state retry"))
+        .remedy("to see which", list)
         .remedy("when that is mended, to try at once", command!("posthousectl queue retry --all"))
 }
 

@@ -141,6 +141,10 @@ fn quotas_and_wrong_senders_lose_nothing() {
     assert!(waiting.iter().all(|message| message["sender"].as_str().unwrap().contains("foreign")), "{waiting:?}");
     let refused = provider.offered().len() - before - 20;
     assert!((2..=4).contains(&refused), "the wrong sender was tried {refused} times");
+    let status = cluster.ctl.until_it_says("status", "posthousectl queue list");
+    let list = status.lines().find_map(|line| Some(line.split_once("posthousectl queue list")?.1)).unwrap();
+    let named = cluster.ctl.says(&format!("queue list {list}"), 0, &[]);
+    assert_eq!(named.matches("foreign@corp.example").count(), 20, "{status}{named}");
 
     // The size limit is known from the deliveries, and the device is told at once.
     let mut dialog = Dialog::connect("127.0.31.7".parse().unwrap(), node).unwrap();

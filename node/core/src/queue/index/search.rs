@@ -61,7 +61,8 @@ impl QueueIndex {
             wanted.as_ref().is_none_or(|wanted| value.is_some_and(|value| wanted.eq_ignore_ascii_case(value)))
         };
         let is_sender = |wanted: &AddressFilter| {
-            let mut senders = std::iter::once(&origin.sender).chain(&origin.original_sender);
+            let mut senders =
+                std::iter::once(&origin.sender).chain(&origin.original_sender).chain(&origin.sender_today);
             senders.any(|sender| wanted.means(&sender.text()))
         };
         let matches_origin = matches(&filter.connector, Some(&origin.connector))
