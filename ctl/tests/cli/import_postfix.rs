@@ -277,7 +277,7 @@ fn myorigin_can_be_a_file() {
     ];
     assert_eq!(Written::of("postfix", &files).config["rewrite"]["www-data@corp.example"], "webshop@corp.example");
     let dir = tempfile::tempdir().unwrap();
-    assert!(
-        import(dir.path(), &with_files(dir.path(), "postfix", &files[..2])).exits(8).err.contains("copy /etc/mailname")
-    );
+    with_files(dir.path(), "postfix", &files[..2]);
+    let error = import(dir.path(), "postfix main.cf").exits(8).err;
+    assert!(error.contains(&format!("copy /etc/mailname from the server into {}", dir.path().display())), "{error}");
 }

@@ -105,6 +105,7 @@ fn run(dir: &Path, words: &[&str], stdin: &str) -> Ran {
     }
     let mut child = command
         .env("POSTHOUSECTL_CONFIG_DIR", dir.join("ctl"))
+        .current_dir(dir)
         .args(words)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -73,6 +73,16 @@ fn the_node_that_cannot_deliver_is_named() {
 }
 
 #[test]
+fn the_offered_test_takes_the_route_that_waits() {
+    let (senders, connectors) = (["@corp.example".parse().unwrap()].into(), ["scanners".to_owned()].into());
+    let out = SendConnector { senders, connectors, ..SendConnector::new("out") };
+    let routes = Arc::new([("out".to_owned(), Versioned { revision: 1, value: Arc::new(out) })].into());
+    let state = ClusterState { routes, ..ClusterState::default() };
+    let words = judged_in(&state, vec![by_hub(due("a", 60))], Vec::new(), Vec::new()).found[0].to_string();
+    assert!(words.contains("route test ADDRESS --connect --sender SENDER --connector scanners"), "{words}");
+}
+
+#[test]
 fn a_route_by_mx_needs_several_domains() {
     for (first, second, waits) in [
         ("ab", "", false),

@@ -263,7 +263,12 @@ fn waiting_mail_follows_a_new_rewrite(cluster: &TestCluster) {
         0,
         &[],
     );
-    ctl.says("route list", 0, &["nas.example from nas@corp.example"]);
+    ctl.says(
+        &format!("route add nas.example --name other --connectors default --senders x@nas3 --to {}", host.addr),
+        0,
+        &[],
+    );
+    ctl.says("route list", 0, &["nas.example from nas@corp.example", "nas.example from x@nas3 via default"]);
     ctl.says("rewrite add @nas2 --to nas@corp.example --from-line", 0, &[]);
     ctl.says("message resend --status kept --yes", 0, &["2 messages"]);
     let filed =
