@@ -118,21 +118,22 @@ fn quotas_and_wrong_senders_lose_nothing() {
         let names_quota = |error: &str| error.contains("the provider's daily quota is used up");
         waiting.iter().all(|message| names_quota(message["last_error"].as_str().unwrap())).then_some(())
     });
-    // The first two messages, and what was under way at that moment. A delay notification needs no attempt.
-    assert!(provider.offered().len() <= 4, "{:?}", provider.offered());
-    let untried = until(SOON, "a message waits without an attempt", || {
-        listed().into_iter().rfind(|message| message["state"] == "ready" && message["attempts"] == 0)
+    // Other recipients are tried early, so the long wait begins after some seconds.
+    let untried = until(SOON, "a message waits for 15 minutes without an attempt", || {
+        let untried = listed().into_iter().rfind(|message| message["attempts"] == 0)?;
+        let id = untried["id"].as_str().unwrap().to_owned();
+        let shown = cluster.ctl.says(&format!("queue show {id}"), 0, &[]);
+        (shown.contains("daily quota is used up") && shown.contains(" in 15m")).then_some(id)
     });
-    let id = untried["id"].as_str().unwrap();
-    let shown = cluster.ctl.until_it_says(&format!("queue show {id}"), "daily quota is used up");
-    assert!(shown.contains(" in 1"), "{shown}");
-    cluster.ctl.until_it_says(&format!("queue list --id {id}"), " in 1");
+    cluster.ctl.says(&format!("queue list --id {untried}"), 0, &[" in 15m"]);
+    // Three recipients, and what was under way. A delay notification needs no attempt.
+    assert!(provider.offered().len() <= 4, "{:?}", provider.offered());
 
     is_used_up.store(false, Ordering::SeqCst);
     cluster.ctl.ok(&["queue", "retry", "--domain", "quota.example"]);
     until(SOON, "all messages leave", || (provider.accepted().len() == 20).then_some(()));
 
-    // A wrong sender is tried with two recipients, and delays no other.
+    // A wrong sender is tried with three recipients at most, and delays no other.
     let before = provider.offered().len();
     send(node, "foreign@corp.example", "quota.example", 20);
     send(node, "scan@corp.example", "quota.example", 20);
@@ -140,7 +141,7 @@ fn quotas_and_wrong_senders_lose_nothing() {
     let waiting = until(SOON, "the others wait", || Some(listed()).filter(|waiting| waiting.len() == 20));
     assert!(waiting.iter().all(|message| message["sender"].as_str().unwrap().contains("foreign")), "{waiting:?}");
     let refused = provider.offered().len() - before - 20;
-    assert!((2..=4).contains(&refused), "the wrong sender was tried {refused} times");
+    assert!((1..=4).contains(&refused), "the wrong sender was tried {refused} times");
     let status = cluster.ctl.until_it_says("status", "posthousectl queue list");
     let list = status.lines().find_map(|line| Some(line.split_once("posthousectl queue list")?.1)).unwrap();
     let named = cluster.ctl.says(&format!("queue list {list}"), 0, &[]);
