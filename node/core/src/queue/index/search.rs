@@ -61,8 +61,7 @@ impl QueueIndex {
             wanted.as_ref().is_none_or(|wanted| value.is_some_and(|value| wanted.eq_ignore_ascii_case(value)))
         };
         let is_sender = |wanted: &AddressFilter| {
-            let mut senders =
-                std::iter::once(&origin.sender).chain(&origin.original_sender).chain(&origin.sender_today);
+            let mut senders = std::iter::once(&origin.sender).chain(&origin.original_sender);
             senders.any(|sender| wanted.means(&sender.text()))
         };
         let matches_origin = matches(&filter.connector, Some(&origin.connector))

@@ -13,7 +13,7 @@ pub struct QueueFilter {
     pub ids: Vec<MessageId>,
     /// A pending recipient is in this domain.
     pub domain: Option<Domain>,
-    /// The sender, also as the device gave it, and as the rewrites of today make it.
+    /// The sender, also the one that the device gave before it was rewritten.
     pub sender: Option<AddressFilter>,
     /// A pending recipient, also as the device gave it.
     pub recipient: Option<AddressFilter>,
