@@ -116,13 +116,15 @@ impl MessageBody {
 
     /// The conversion, the spared fields and a new sender, for tracking. Empty if the next hop has read nothing.
     pub(super) fn changes(&self) -> String {
+        if !self.has_begun() {
+            return String::new();
+        }
         let spared = &self.header.spared;
         let spared =
             (!spared.is_empty()).then(|| format!("signed by the client, so not changed: {}", spared.join(", ")));
         let new_sender = self.new_sender.iter().filter(|(stored, sender)| stored.reverse_path != *sender);
         let new_sender = new_sender.map(|(_, sender)| format!("sender rewritten to {}", sender.text()));
-        let all =
-            self.plan().map(Plan::to_string).into_iter().chain(spared).chain(new_sender).filter(|_| self.has_begun());
+        let all = self.plan().map(Plan::to_string).into_iter().chain(spared).chain(new_sender);
         all.collect::<Vec<_>>().join("; ")
     }
 
