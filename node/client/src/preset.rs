@@ -19,7 +19,7 @@ pub struct Provider {
 }
 
 /// The secret of a route's login: at most one of the two.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Secrets {
     pub password: Option<String>,
     pub oauth: Option<String>,

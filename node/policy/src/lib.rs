@@ -14,6 +14,7 @@ pub mod limits;
 #[path = "../../../tests/src/needs.rs"]
 mod needs;
 pub mod route;
+pub mod secret;
 pub mod setting;
 pub mod shadow;
 #[cfg(test)]

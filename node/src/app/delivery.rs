@@ -17,7 +17,7 @@ use posthouse_outbound::{
     Outbound, PolicySettings, Proxy, TlsConfigs, TlsPolicies, Tokens,
 };
 use posthouse_policy::route::{HttpProxy, SendConnector};
-use posthouse_policy::state::{ClusterState, SealedSecret, SecretName, StateView};
+use posthouse_policy::state::{ClusterState, SecretName, StateView};
 use posthouse_runtime::hosts::{self, Hosts};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::tick::tick;
@@ -68,8 +68,7 @@ pub(super) fn outbound(
     let refresh_tokens = ClusterRefreshTokens { raft: raft.clone(), data_key: data_key.clone(), scope: scope.child() };
     let open_secret = Arc::new(move |route: &SendConnector| {
         let Some(auth) = &route.auth else { return Err(format!("route {} has no credential", route.name)) };
-        let sealed = SealedSecret(auth.sealed_password.clone());
-        let opened = data_key.open(&SecretName::RoutePassword { route: &route.name }.context(), &sealed);
+        let opened = data_key.open(&SecretName::RoutePassword { route: &route.name }.context(), &auth.sealed_password);
         let opened = opened.map_err(|error| format!("the login of route {}: {error}", route.name))?;
         String::from_utf8(opened).map_err(|_| format!("the login of route {} is not text", route.name))
     });
@@ -124,8 +123,7 @@ fn find_proxy(views: watch::Receiver<Arc<StateView>>, data_key: DataKey) -> Find
         if settings.sealed_proxy_password.is_empty() {
             return Ok(Some(Proxy { address, login: None }));
         }
-        let opened = data_key
-            .open(&SecretName::ProxyPassword {}.context(), &SealedSecret(settings.sealed_proxy_password.clone()));
+        let opened = data_key.open(&SecretName::ProxyPassword {}.context(), &settings.sealed_proxy_password);
         let password = opened.map_err(|error| format!("the password of https_proxy: {error}"))?;
         Ok(Some(Proxy { address, login: Some((user, String::from_utf8_lossy(&password).into_owned())) }))
     })

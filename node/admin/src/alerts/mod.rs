@@ -12,7 +12,7 @@ use std::time::Duration;
 use posthouse_core::raft::ProposeError;
 use posthouse_policy::route::Alert;
 use posthouse_policy::setting::Record;
-use posthouse_policy::state::{Change, Feature, SealedSecret, SecretName};
+use posthouse_policy::state::{Change, Feature, SecretName};
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
@@ -53,7 +53,7 @@ pub(super) async fn put(
             found.map_or_else(|| Alert { name: name.to_owned(), ..Alert::default() }, |found| (*found.value).clone());
         convert::merge_settings(INVALID, &mut alert, &from)?;
         convert::check_authorities(INVALID, &alert.tls_ca)?;
-        alert.sealed_url = sealed.clone().map_or(alert.sealed_url, |sealed| sealed.0);
+        alert.sealed_url = sealed.clone().unwrap_or(alert.sealed_url);
         if let Some(found) = found.filter(|_| sealed.is_none()) {
             actor.may_keep_secret(found.value.proxy.as_slice(), alert.proxy.as_slice())?;
         }
@@ -132,9 +132,7 @@ async fn send_promptly(context: &Context, alert: &Alert, event: Event) -> Result
 }
 
 fn target(context: &Context, alert: &Alert) -> Result<Target, String> {
-    let secret = context
-        .data_key
-        .open(&SecretName::AlertUrl { alert: &alert.name }.context(), &SealedSecret(alert.sealed_url.clone()));
+    let secret = context.data_key.open(&SecretName::AlertUrl { alert: &alert.name }.context(), &alert.sealed_url);
     Ok(Target::parse(&String::from_utf8_lossy(&secret.map_err(|error| error.to_string())?), alert.format)?)
 }
 

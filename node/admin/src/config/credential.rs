@@ -9,6 +9,7 @@ use posthouse_policy::connector::Domains;
 use posthouse_policy::credential::{
     self, Alphabet, CREATED_MAX, Credential, NewSecret, Recipe, ScramKeys, verify_any, verify_dummy,
 };
+use posthouse_policy::secret::HashedPassword;
 use posthouse_policy::state::{Change, StateView, Versioned};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
@@ -33,7 +34,7 @@ enum Secrets {
     /// Keeps them.
     Kept,
     /// Replaces all by this one, unless the only one has the given hash, which is of the same password.
-    Set(NewSecret, Option<String>),
+    Set(NewSecret, Option<HashedPassword>),
     /// Adds this one. The previous one is accepted until the given time, or until the rotation is finished if there is
     /// none.
     Rotate(NewSecret, Option<i64>),
@@ -244,7 +245,10 @@ fn change_secrets(credential: &mut Credential, secrets: &Secrets, now_ms: i64) -
 }
 
 /// The newest stored hash, if it is of the password in the request.
-async fn stored_hash(request: &v1::PutCredentialRequest, found: Option<&Versioned<Arc<Credential>>>) -> Option<String> {
+async fn stored_hash(
+    request: &v1::PutCredentialRequest,
+    found: Option<&Versioned<Arc<Credential>>>,
+) -> Option<HashedPassword> {
     let password = request.password.clone().filter(|_| !request.generate)?;
     let phc = found?.value.verifiers.last()?.phc.clone();
     run_blocking(move || credential::verify(password.as_bytes(), &phc).then_some(phc)).await

@@ -45,7 +45,7 @@ pub(crate) async fn put(
             let sealed = context
                 .data_key
                 .seal(&SecretName::DirectoryPassword { directory: name }.context(), password.as_bytes());
-            Some(sealed.map_err(|error| internal("the password cannot be sealed", error))?.0)
+            Some(sealed.map_err(|error| internal("the password cannot be sealed", error))?)
         }
     };
     merged_write!(context, actor, options, |view| {

@@ -106,7 +106,8 @@ fn changed_settings(state: &ClusterState, oldest: u64) -> BTreeMap<u64, Vec<Stri
                     let after = || after.cloned().unwrap_or_else(|| state.object_json(key));
                     let changed =
                         (is_set && before.is_some()).then(|| difference(key, before.clone(), after())).flatten();
-                    names.extend(changed.into_iter().flat_map(|changed| changed.fields).map(|field| field.field));
+                    let paths = changed.into_iter().flat_map(|changed| changed.fields).map(|field| field.field);
+                    names.extend(paths.filter_map(|path| path.split('.').next().map(str::to_owned)));
                 }
                 _ => {}
             }
@@ -189,14 +190,22 @@ mod tests {
     fn a_difference_names_the_fields_that_differ_and_hides_secrets() {
         let key = ObjectKey::Route("r".to_owned());
         let text = |json: &str| Some(json.to_owned());
-        let before = r#"{"cost":1,"sealed_password":"a","fqdn":null,"hosts":["x"]}"#;
-        let found = difference(&key, text(before), text(r#"{"cost":2,"sealed_password":"b","hosts":["x"]}"#)).unwrap();
-        assert_eq!((found.object.as_str(), found.change.as_str()), ("route/r", "changed"));
-        let fields: Vec<_> =
-            found.fields.iter().map(|f| (f.field.as_str(), f.before.as_str(), f.after.as_str())).collect();
-        assert_eq!(fields[0], ("cost", "1", "2"));
-        assert_eq!(fields.last().unwrap(), &("sealed_password", "<hidden>", "<hidden>"));
-        assert!(!fields.iter().any(|(name, ..)| *name == "hosts"));
+        let before = r#"{"name":"r","cost":1,"fqdn":null,"auth":{"user":"a","sealed_password":"b2xk"}}"#;
+        let changes = |after: &str| {
+            let found = difference(&key, text(before), text(after)).unwrap();
+            assert_eq!((found.object.as_str(), found.change.as_str()), ("route/r", "changed"));
+            Vec::from_iter(found.fields.iter().map(|one| format!("{}: {} > {}", one.field, one.before, one.after)))
+        };
+        assert_eq!(
+            changes(r#"{"name":"r","cost":2,"auth":{"user":"b","sealed_password":"bmV3"}}"#),
+            ["auth.sealed_password: <hidden> > <hidden>", "auth.user: a > b", "cost: 1 > 2"]
+        );
+        assert_eq!(
+            changes(r#"{"name":"r","cost":1,"auth":null}"#),
+            ["auth.sealed_password: <hidden> > ", "auth.user: a > "]
+        );
+        let unreadable = changes(r#"{"name":"r","cost":"x","auth":{"user":"a","renamed":"bmV3"}}"#);
+        assert!(!unreadable.concat().contains("bmV3"), "{unreadable:?}");
         assert!(difference(&key, text(before), text(before)).is_none());
         assert_eq!(difference(&key, None, text(before)).unwrap().change, "created");
         assert_eq!(difference(&key, text(before), None).unwrap().change, "deleted");
@@ -264,9 +273,12 @@ mod tests {
     fn settings_differ_by_their_keys() {
         let text = |settings: &Settings| Some(serde_json::to_string(settings).unwrap());
         let mut settings = Settings { client_ca_pem: "pem".to_owned(), ..Settings::default() };
-        for (key, value) in [("postmaster", "admin@corp.example"), ("back_pressure_memory", "4/6/5/3")] {
+        for (key, value) in
+            [("postmaster", "admin@corp.example"), ("console_passwords", "off"), ("back_pressure_memory", "4/6/5/3")]
+        {
             Settings::fields().iter().find(|one| one.name == key).unwrap().set(&mut settings, value).unwrap();
         }
+        settings.sealed_oidc_secret.0 = "c2VhbGVk".to_owned();
         // Older versions stored fewer fields.
         let before = Some(r#"{"relay_addresses_max":4096}"#.to_owned());
         assert!(difference(&ObjectKey::Settings, before.clone(), text(&Settings::default())).is_none());
@@ -278,7 +290,9 @@ mod tests {
             [
                 ("back_pressure_memory", "72/75/73/71", "4/6/5/3"),
                 ("client_ca_pem", "", "pem"),
+                ("console_passwords", "on", "off"),
                 ("postmaster", "", "admin@corp.example"),
+                ("sealed_oidc_secret", "", "<hidden>"),
             ]
         );
     }

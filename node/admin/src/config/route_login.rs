@@ -4,7 +4,7 @@
 use posthouse_policy::route::{
     HttpProxy, HttpsUrl, OAuthClient, OAuthSecret, ProxyError, RouteAuth, SendConnector, SmartHost,
 };
-use posthouse_policy::state::SecretName;
+use posthouse_policy::state::{SealedSecret, SecretName};
 use posthouse_proto::v1;
 use tonic::Status;
 
@@ -82,9 +82,9 @@ pub(crate) fn login(
     }
 }
 
-fn sealed(context: &Context, route: &SendConnector, secret: &str) -> Result<String, Status> {
+fn sealed(context: &Context, route: &SendConnector, secret: &str) -> Result<SealedSecret, Status> {
     let sealed = context.data_key.seal(&SecretName::RoutePassword { route: &route.name }.context(), secret.as_bytes());
-    sealed.map(|sealed| sealed.0).map_err(|error| internal("the login cannot be sealed", error))
+    sealed.map_err(|error| internal("the login cannot be sealed", error))
 }
 
 /// The settings for access tokens: those of the request, then those that a new secret names, then those from before.

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use posthouse_core::pki::{DataKey, random, sha256_hex};
 use posthouse_outbound::Outbound;
 use posthouse_policy::route::HttpsUrl;
-use posthouse_policy::state::{AdministratorRole, SealedSecret, SecretName, Settings};
+use posthouse_policy::state::{AdministratorRole, SecretName, Settings};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use serde_json::Value;
@@ -84,11 +84,11 @@ impl Provider {
     ) -> Result<Person, String> {
         let _turn = self.returns.try_acquire().map_err(|_| "too many sign-ins are under way")?;
         let description = self.description(settings).await?;
-        let secret = match settings.sealed_oidc_secret.as_str() {
-            "" => Vec::new(),
-            sealed => data_key
-                .open(&SecretName::OidcSecret {}.context(), &SealedSecret(sealed.to_owned()))
-                .map_err(|error| error.to_string())?,
+        let sealed = &settings.sealed_oidc_secret;
+        let secret = if sealed.is_empty() {
+            Vec::new()
+        } else {
+            data_key.open(&SecretName::OidcSecret {}.context(), sealed).map_err(|error| error.to_string())?
         };
         let tokens = self.tokens(settings, &description, &String::from_utf8_lossy(&secret), back).await?;
         // Never kept, so that a new key works at once and a withdrawn key does not.

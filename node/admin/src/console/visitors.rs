@@ -9,6 +9,7 @@ use posthouse_core::pki::{random, sha256_hex};
 use posthouse_core::rpc::peer;
 use posthouse_outbound::Outbound;
 use posthouse_policy::credential::{hash, verify_any};
+use posthouse_policy::secret::HashedPassword;
 use posthouse_policy::state::{Administrator, Change, ClusterState, NewSignIn, SignInKind, Versioned};
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1;
@@ -51,7 +52,7 @@ struct Proof {
     /// The revision of the person when their password was checked.
     revision: Option<u64>,
     spends: Option<String>,
-    password_phc: Option<String>,
+    password_phc: Option<HashedPassword>,
 }
 
 impl VisitorsService {
@@ -90,7 +91,7 @@ impl VisitorsService {
         // Without a hash this takes as long as with a wrong password.
         let (counts, name) = (self.counts.clone(), counted_name(user));
         let is_right = run_blocking(move || {
-            let is_right = verify_any(password.as_bytes(), phc.as_deref().map(|phc| (0, phc))).is_some();
+            let is_right = verify_any(password.as_bytes(), phc.as_ref().map(|phc| (0, phc.as_str()))).is_some();
             // Counted here, because the rest does not run for a visitor who hangs up.
             if !is_right {
                 counts.failed_login(source, &name);

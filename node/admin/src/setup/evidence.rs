@@ -4,7 +4,7 @@
 use posthouse_core::pki::sha256_hex;
 use posthouse_core::records::audit::{Action, read_actions};
 use posthouse_policy::route::{Alert, SendConnector};
-use posthouse_policy::state::{SealedSecret, SecretName};
+use posthouse_policy::state::SecretName;
 use posthouse_proto::v1;
 use posthouse_storage::journal::Kind;
 use serde_json::{Value, json};
@@ -73,7 +73,7 @@ pub(crate) fn of_route(context: &Context, route: &SendConnector) -> String {
 /// The same for a receiver of alerts.
 pub(crate) fn of_alert(context: &Context, alert: &Alert) -> String {
     let name = SecretName::AlertUrl { alert: &alert.name }.context();
-    let url = context.data_key.open(&name, &SealedSecret(alert.sealed_url.clone())).ok();
+    let url = context.data_key.open(&name, &alert.sealed_url).ok();
     fingerprint(context, &json!([url, alert.proxy, alert.tls_ca, alert.format]))
 }
 

@@ -129,7 +129,7 @@ fn apart(context: &Context, route: &SendConnector) -> Result<SendConnector, Stat
         let secret = (context.queue.outbound().open_secret)(route).map_err(untestable)?;
         let sealed =
             context.data_key.seal(&SecretName::RoutePassword { route: &copy.name }.context(), secret.as_bytes());
-        auth.sealed_password = sealed.map_err(|error| internal("the login cannot be sealed", error))?.0;
+        auth.sealed_password = sealed.map_err(|error| internal("the login cannot be sealed", error))?;
     }
     Ok(copy)
 }

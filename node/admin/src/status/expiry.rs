@@ -306,7 +306,11 @@ mod tests {
             proxy: None,
             secret_expires_at_ms: Some(90 * DAY_MS),
         };
-        route.auth = Some(RouteAuth { user: "u".to_owned(), sealed_password: "x".to_owned(), oauth: Some(oauth) });
+        route.auth = Some(RouteAuth {
+            user: "u".to_owned(),
+            sealed_password: posthouse_policy::secret::SealedSecret("x".to_owned()),
+            oauth: Some(oauth),
+        });
         let route = Versioned { revision: 2, value: Arc::new(route) };
         Arc::make_mut(&mut view.state.routes).insert("default".to_owned(), route);
         let endings = endings(&view, &SeenIdentities::default());

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use posthouse_policy::connector::{RemoteIpRange, guard_counts};
+use posthouse_policy::secret::HIDDEN;
 use posthouse_policy::setting::Record;
-use posthouse_policy::state::{AllowlistEntry, ClusterState, ObjectKey, Settings};
+use posthouse_policy::state::{AllowlistEntry, ClusterState, OIDC_SECRET_KEY, ObjectKey, PROXY_PASSWORD_KEY, Settings};
 use posthouse_proto::v1;
 use posthouse_proto::words::ObjectChange;
 use serde_json::Value;
@@ -30,13 +31,11 @@ pub(crate) fn difference(key: &ObjectKey, before: Option<String>, after: Option<
         (_, None) => ObjectChange::Deleted,
         _ => ObjectChange::Changed,
     };
-    let (before, after) = (fields(key, before), fields(key, after));
-    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-    let fields = names.into_iter().filter(|name| before.get(*name) != after.get(*name)).map(|name| v1::FieldDiff {
-        field: name.clone(),
-        before: shown(name, before.get(name)),
-        after: shown(name, after.get(name)),
-    });
+    let (before, after) = (Fields::of(key, before), Fields::of(key, after));
+    let names: BTreeSet<&String> = before.values.keys().chain(after.values.keys()).collect();
+    let changed = names.into_iter().filter(|name| before.get(name) != after.get(name));
+    let fields =
+        changed.map(|name| v1::FieldDiff { field: name.clone(), before: before.shown(name), after: after.shown(name) });
     let fields: Vec<_> = fields.collect();
     // The same values, stored differently by an older version.
     if change == ObjectChange::Changed && fields.is_empty() {
@@ -45,6 +44,58 @@ pub(crate) fn difference(key: &ObjectKey, before: Option<String>, after: Option<
     Some(v1::ObjectDiff { object: key.to_string(), change: change.into(), fields })
 }
 
+/// One version of an object.
+struct Fields {
+    /// A field with a secret somewhere in it is taken apart: `auth.user`, `auth.sealed_password`.
+    values: BTreeMap<String, Value>,
+    /// As they are stored. `None`: the object cannot be read, so any value may be a secret.
+    secrets: Option<Vec<String>>,
+}
+
+impl Fields {
+    fn of(key: &ObjectKey, json: Option<String>) -> Self {
+        let secrets = json.as_deref().and_then(|json| key.kind().secrets_in(json));
+        let mut all = Self { values: BTreeMap::new(), secrets };
+        for (name, value) in fields(key, json) {
+            let is_taken_apart = all.has_secret(&value);
+            all.add(name, value, is_taken_apart);
+        }
+        all
+    }
+
+    fn add(&mut self, name: String, value: Value, is_taken_apart: bool) {
+        match value {
+            Value::Object(parts) if is_taken_apart => {
+                parts.into_iter().for_each(|(part, value)| self.add(format!("{name}.{part}"), value, true));
+            }
+            _ => _ = self.values.insert(name, value),
+        }
+    }
+
+    fn has_secret(&self, value: &Value) -> bool {
+        match value {
+            Value::String(text) => self.secrets.as_ref().is_none_or(|secrets| secrets.contains(text)),
+            Value::Array(items) => items.iter().any(|item| self.has_secret(item)),
+            Value::Object(parts) => parts.values().any(|part| self.has_secret(part)),
+            Value::Null | Value::Bool(_) | Value::Number(_) => false,
+        }
+    }
+
+    fn get(&self, name: &str) -> Option<&Value> {
+        self.values.get(name).filter(|value| !value.is_null())
+    }
+
+    fn shown(&self, name: &str) -> String {
+        match self.get(name) {
+            None => String::new(),
+            Some(value) if self.has_secret(value) => HIDDEN.to_owned(),
+            Some(Value::String(text)) => text.clone(),
+            Some(other) => other.to_string(),
+        }
+    }
+}
+
+/// The stored fields of an object, secrets included.
 pub(crate) fn fields(key: &ObjectKey, json: Option<String>) -> BTreeMap<String, Value> {
     if *key == ObjectKey::Settings {
         return json.and_then(|json| serde_json::from_str(&json).ok()).as_ref().map(setting_fields).unwrap_or_default();
@@ -56,21 +107,14 @@ pub(crate) fn fields(key: &ObjectKey, json: Option<String>) -> BTreeMap<String, 
 }
 
 /// The settings as administrators type them, and those without a key.
-pub(crate) fn setting_fields(settings: &Settings) -> BTreeMap<String, Value> {
+fn setting_fields(settings: &Settings) -> BTreeMap<String, Value> {
     let keys = Settings::fields().iter().map(|key| (key.name.to_owned(), Value::String(key.value(settings))));
-    let authorities = ("client_ca_pem".to_owned(), Value::String(settings.client_ca_pem.clone()));
-    keys.chain([authorities]).collect()
-}
-
-/// A value as text. Encrypted and hashed values are hidden too.
-fn shown(name: &str, value: Option<&Value>) -> String {
-    let hidden = ["sealed", "secret", "password"].iter().any(|word| name.contains(word));
-    match value {
-        None | Some(Value::Null) => String::new(),
-        Some(_) if hidden => "<hidden>".to_owned(),
-        Some(Value::String(text)) => text.clone(),
-        Some(other) => other.to_string(),
-    }
+    let others = [
+        ("client_ca_pem", &settings.client_ca_pem),
+        (PROXY_PASSWORD_KEY, &settings.sealed_proxy_password.0),
+        (OIDC_SECRET_KEY, &settings.sealed_oidc_secret.0),
+    ];
+    keys.chain(others.map(|(name, value)| (name.to_owned(), Value::String(value.clone())))).collect()
 }
 
 /// What the open-relay guard counts in a `state` that has the new `entries`, for their family of addresses.

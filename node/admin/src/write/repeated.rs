@@ -12,28 +12,28 @@ use crate::context::Context;
 
 /// Replaces each sealed secret of `change` by the stored one, if both have the same content.
 pub(crate) fn keep_equal_secrets(context: &Context, state: &ClusterState, change: &mut Change) {
-    let keep = |name: SecretName<'_>, new: Option<&mut String>, stored: Option<&String>| {
+    let keep = |name: SecretName<'_>, new: Option<&mut String>, stored: Option<&SealedSecret>| {
         let open = |sealed: &str| context.data_key.open(&name.context(), &SealedSecret(sealed.to_owned())).ok();
         if let Some((new, stored)) = new.zip(stored)
-            && open(new).is_some_and(|secret| Some(secret) == open(stored))
+            && open(new).is_some_and(|secret| Some(secret) == open(&stored.0))
         {
-            new.clone_from(stored);
+            new.clone_from(&stored.0);
         }
     };
     match change {
         Change::PutRoute { route, .. } => keep(
             SecretName::RoutePassword { route: &route.name },
-            route.auth.as_mut().map(|auth| &mut auth.sealed_password),
+            route.auth.as_mut().map(|auth| &mut auth.sealed_password.0),
             state.routes.get(&route.name).and_then(|found| Some(&found.value.auth.as_ref()?.sealed_password)),
         ),
         Change::PutAlert { alert, .. } => keep(
             SecretName::AlertUrl { alert: &alert.name },
-            Some(&mut alert.sealed_url),
+            Some(&mut alert.sealed_url.0),
             state.alerts.get(&alert.name).map(|found| &found.value.sealed_url),
         ),
         Change::PutDirectory { directory, .. } => keep(
             SecretName::DirectoryPassword { directory: &directory.name },
-            Some(&mut directory.sealed_password),
+            Some(&mut directory.sealed_password.0),
             state.directories.get(&directory.name).map(|found| &found.value.sealed_password),
         ),
         Change::SetSettings { values } => {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use metrics::{counter, describe_counter};
 use posthouse_outbound::{LdapConnection, LdapError};
 use posthouse_policy::credential::{Directory, DomainFacts, LdapUrl, LoginName};
-use posthouse_policy::state::{SealedSecret, SecretName};
+use posthouse_policy::state::SecretName;
 use posthouse_proto::v1;
 use tokio::time::{Instant, timeout_at};
 
@@ -139,9 +139,9 @@ impl Directories {
         server: &LdapUrl,
         refusal: &Refusal,
     ) -> Result<LdapConnection, LdapError> {
-        let sealed = SealedSecret(directory.sealed_password.clone());
+        let sealed = &directory.sealed_password;
         let password =
-            self.0.data_key.open(&SecretName::DirectoryPassword { directory: &directory.name }.context(), &sealed);
+            self.0.data_key.open(&SecretName::DirectoryPassword { directory: &directory.name }.context(), sealed);
         let password = password.map_err(|error| LdapError::Failed(error.to_string()))?;
         // If this server fails, the address of the next one is ready.
         directory.servers.iter().for_each(|server| self.0.outbound.dns.prefetch(&server.host));

@@ -106,6 +106,7 @@ fn check(connector: &Connector) -> Result<(), String> {
 fn check_route(route: &Route) -> Result<(), String> {
     let mut stored = SendConnector::new(&route.name);
     stored.merge(route).map_err(|error| error.cause)?;
-    stored.auth = route.auth_user.clone().map(|user| RouteAuth { user, sealed_password: String::new(), oauth: None });
+    stored.auth =
+        route.auth_user.clone().map(|user| RouteAuth { user, sealed_password: Default::default(), oauth: None });
     stored.check().map_err(|error| error.to_string())
 }

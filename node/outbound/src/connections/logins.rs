@@ -105,7 +105,11 @@ mod tests {
     #[test]
     fn refusal_holds_for_one_password_and_15_minutes() {
         let with = |password: &str| {
-            let auth = RouteAuth { user: "scan".to_owned(), sealed_password: password.to_owned(), oauth: None };
+            let auth = RouteAuth {
+                user: "scan".to_owned(),
+                sealed_password: posthouse_policy::secret::SealedSecret(password.to_owned()),
+                oauth: None,
+            };
             SendConnector { auth: Some(auth), ..SendConnector::new("out") }
         };
         let hop = |host: &str, last| NextHop { host: host.to_owned(), addr: ([192, 0, 2, last], 587).into() };

@@ -399,7 +399,11 @@ async fn clear_text_login_error_names_the_tls_error() {
     let ehlo = "250-sink\r\n250-STARTTLS\r\n250 AUTH PLAIN";
     let hop = FakeNextHop::start(&scope, FakeReplies { ehlo, breaks_tls: true, ..FakeReplies::default() }).await;
     let mut login = route(&[hop.addr], SendTls::Opportunistic);
-    login.auth = Some(RouteAuth { user: "relay".to_owned(), sealed_password: "sealed".to_owned(), oauth: None });
+    login.auth = Some(RouteAuth {
+        user: "relay".to_owned(),
+        sealed_password: posthouse_policy::secret::SealedSecret("sealed".to_owned()),
+        oauth: None,
+    });
     let outcomes = send_one(&outbound(None), &login, &["a"], sample_message()).await;
     for part in [": TLS handshake failed", "in clear text: the next hop offers PLAIN without TLS"] {
         assert!(outcomes[0].contains(part), "{outcomes:?} lacks {part:?}");
@@ -417,7 +421,11 @@ async fn scram_login_needs_the_right_password() {
     let (outbound, mut login) = (outbound(None), route(&[hop.addr], SendTls::Off));
     // SCRAM does not send the password, so it needs no TLS.
     assert_eq!(send_one(&outbound, &login, &["a"], sample_message()).await, ["deferred: 530 5.7.0 log in first"]);
-    login.auth = Some(RouteAuth { user: "relay,1=a".to_owned(), sealed_password: "sealed".to_owned(), oauth: None });
+    login.auth = Some(RouteAuth {
+        user: "relay,1=a".to_owned(),
+        sealed_password: posthouse_policy::secret::SealedSecret("sealed".to_owned()),
+        oauth: None,
+    });
     assert_eq!(send_one(&outbound, &login, &["a"], sample_message()).await, ["delivered: 250 2.0.0 taken"]);
     assert_eq!((hop.taken().len(), hop.taken()[0].secure), (1, false));
     login.smart_hosts = route(&[other.addr], SendTls::Off).smart_hosts;

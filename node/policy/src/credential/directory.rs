@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Credential;
 use crate::connector::{is_object_name, words};
+use crate::secret::SealedSecret;
 use crate::setting::Group::General;
 use crate::setting::Kind::{List, Number, Pem, Seconds, Text, Word};
 use crate::setting::{Reach, Record, parsed, row, settings};
@@ -30,7 +31,7 @@ settings! {
         /// Account that may read users and groups, such as svc-posthouse@corp.example, or its DN
         user: String = String::new() => row(2, Text, General).bounds(1, TEXT_CHARS_MAX).value_name("NAME");
         /// Its password, sealed.
-        sealed_password: String = String::new();
+        sealed_password: SealedSecret = SealedSecret::default();
         /// Authorities of the servers' certificates; empty: those of the machine; --tls-ca-file
         tls_ca: String = String::new() => row(3, Pem, General).bounds(0, 1 << 16).reach(Reach::Files);
         /// How long known accounts still log in while no server answers, such as 72h; 0 stores no password hashes

@@ -345,7 +345,7 @@ mod tests {
         }
         assert_eq!(refused(|c| c.verifiers.clear()), CredentialError::Verifiers);
         assert_eq!(refused(|c| c.verifiers.push(c.verifiers[0].clone())), CredentialError::Verifiers);
-        assert_eq!(refused(|c| c.verifiers[0].phc = "secret".into()), CredentialError::Phc);
+        assert_eq!(refused(|c| c.verifiers[0].phc.0 = "secret".into()), CredentialError::Phc);
         let costly = |c: &mut Credential| {
             let mut keys = ScramKeys::derive(b"pw", &[1; 16]).unwrap();
             keys.iterations = u32::MAX;

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::scram::ScramKeys;
 use super::{Credential, VERIFIERS_MAX};
+use crate::secret::HashedPassword;
 
 /// A stored password: its hash and, if requested, its SCRAM keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,7 +13,7 @@ pub struct Verifier {
     /// Unique within the credential, never reused.
     pub id: u32,
     /// The argon2id hash in PHC string format.
-    pub phc: String,
+    pub phc: HashedPassword,
     /// When it was set, in unix milliseconds.
     #[serde(default)]
     pub created_at_ms: i64,
@@ -28,7 +29,7 @@ pub struct Verifier {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewSecret {
     /// The argon2id hash in PHC string format.
-    pub phc: String,
+    pub phc: HashedPassword,
     /// Keys for SCRAM-SHA-256, if requested.
     pub scram: Option<ScramKeys>,
     /// When, in unix milliseconds.
@@ -143,7 +144,7 @@ mod tests {
     use super::*;
 
     fn secret(phc: &str, created_at_ms: i64) -> NewSecret {
-        NewSecret { phc: phc.to_owned(), scram: None, created_at_ms }
+        NewSecret { phc: HashedPassword(phc.to_owned()), scram: None, created_at_ms }
     }
 
     fn live(credential: &Credential, now_ms: i64) -> Vec<&str> {

@@ -5,6 +5,7 @@ use argon2::password_hash::phc::PasswordHash;
 use argon2::{Argon2, PasswordHasher, PasswordVerifier};
 
 use super::VERIFIERS_MAX;
+use crate::secret::HashedPassword;
 
 /// Longest password, in octets. Limits the work for one login.
 const PASSWORD_OCTETS_MAX: usize = 1024;
@@ -36,7 +37,7 @@ pub enum HashError {
 ///
 /// # Errors
 /// See [`HashError`].
-pub fn hash(password: &[u8], salt: &[u8; 16]) -> Result<String, HashError> {
+pub fn hash(password: &[u8], salt: &[u8; 16]) -> Result<HashedPassword, HashError> {
     if password.is_empty() {
         return Err(HashError::Empty);
     }
@@ -47,7 +48,7 @@ pub fn hash(password: &[u8], salt: &[u8; 16]) -> Result<String, HashError> {
         return Err(HashError::Nul);
     }
     let hashed = Argon2::default().hash_password_with_salt(password, salt).map_err(|_| HashError::Argon2)?;
-    Ok(hashed.to_string())
+    Ok(HashedPassword(hashed.to_string()))
 }
 
 /// Whether `password` matches the hash `phc`. Takes as long as [`hash`]; an invalid `phc` never matches.
@@ -134,7 +135,7 @@ mod tests {
     #[test]
     fn the_right_password_verifies_and_no_other() {
         let phc = hash(b"correct horse", &[1; 16]).unwrap();
-        assert!(phc.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{phc}");
+        assert!(phc.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{}", phc.0);
         assert!(verify(b"correct horse", &phc));
         assert!(!verify(b"correct horsf", &phc));
         assert!(!verify(b"", &phc));

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::SmartHost;
 use crate::connector::{SMTP_PORT, is_object_name, words};
+use crate::secret::SealedSecret;
 use crate::setting::Group::General;
 use crate::setting::Kind::{Pem, Switch, Text, Word};
 use crate::setting::{Reach, row, settings};
@@ -14,7 +15,7 @@ settings! {
         /// Unique, 1 to 64 printable characters.
         name: String = String::new();
         /// The URL, sealed: its path is the secret of a webhook. From feature level 4, a key or a header may follow it.
-        sealed_url: String = String::new();
+        sealed_url: SealedSecret = SealedSecret::default();
         /// Host and port of the URL.
         host: String = String::new();
         /// HTTP proxy to the receiver; empty: that of the setting https_proxy

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{OAuthClient, OAuthError, SendConnector};
 use crate::connector::{is_certificate_name, is_host_name, is_object_name};
+use crate::secret::SealedSecret;
 use crate::setting::{OutOfBounds, Record};
 
 /// The port of mail between servers (RFC 5321 §2.3.4).
@@ -85,7 +86,7 @@ pub struct RouteAuth {
     /// The user name. With OAuth2, the mailbox.
     pub user: String,
     /// The password, or with OAuth2 the secret, encrypted with the cluster's data key for this route.
-    pub sealed_password: String,
+    pub sealed_password: SealedSecret,
     /// With OAuth2: how to get access tokens. Then the secret is never sent to a next hop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oauth: Option<OAuthClient>,
@@ -571,13 +572,15 @@ mod tests {
             (
                 |route| {
                     (route.mx, route.smart_hosts) = (true, vec![]);
-                    route.auth = Some(RouteAuth { user: "u".into(), sealed_password: "x".into(), oauth: None });
+                    route.auth =
+                        Some(RouteAuth { user: "u".into(), sealed_password: SealedSecret("x".into()), oauth: None });
                 },
                 SendError::AuthWithMx,
             ),
             (
                 |route| {
-                    route.auth = Some(RouteAuth { user: String::new(), sealed_password: "x".into(), oauth: None });
+                    route.auth =
+                        Some(RouteAuth { user: String::new(), sealed_password: SealedSecret("x".into()), oauth: None });
                 },
                 SendError::AuthUser,
             ),
@@ -607,7 +610,7 @@ mod tests {
     fn redirect_drops_the_routes_credentials() {
         let mut base = SendConnector::new("partner");
         (base.mx, base.tls, base.fqdn) = (true, SendTls::Verified, Some("relay.example".into()));
-        base.auth = Some(RouteAuth { user: "u".into(), sealed_password: "x".into(), oauth: None });
+        base.auth = Some(RouteAuth { user: "u".into(), sealed_password: SealedSecret("x".into()), oauth: None });
         base.tls_on_connect = Some(false);
         base.tls_names = vec!["mx.example".into()];
         base.rewrite_from = Some("relay@corp.example".parse().unwrap());

@@ -28,6 +28,7 @@ mod warnings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use crate::secret::SealedSecret;
 pub use apply::{Applied, apply};
 pub use audit::{AuditEvent, AuditVerb};
 pub use certificate_name::CertificateName;
@@ -59,7 +60,7 @@ pub use level::{Feature, LEVEL, features_after};
 pub use objects::{
     AcceptedDomain, Administrator, AdministratorRole, AllowlistEntry, AuditRecord, Certificate, ClusterFacts,
     FrontMember, FrontSigningKey, JoinRole, JoinToken, MEMBER_WEIGHT_DEFAULT, MachineKind, Member, MemberRole,
-    MemberService, MemberState, NEVER_MS, SealedSecret, Versioned,
+    MemberService, MemberState, NEVER_MS, Versioned,
 };
 pub use settings::{
     OIDC_SECRET_KEY, OnQuorumLoss, PROXY_PASSWORD_KEY, RELAY_ADDRESSES_MAX_DEFAULT, SettingKey, Settings, SetupStep,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::changes::losses::Losses;
 use super::level;
 use crate::connector::{DomainKind, RemoteIpRange};
+use crate::secret::{HashedPassword, SealedSecret};
 
 /// An object together with the revision of its last change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,11 +89,6 @@ impl MachineKind {
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
-
-/// Bytes encrypted with the cluster's data key (see `pki::seal`), in base64.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct SealedSecret(pub String);
 
 /// In a request that updates an entry: remove its expiry. `None` keeps the old one.
 pub const NEVER_MS: i64 = i64::MAX;
@@ -394,8 +390,8 @@ pub struct Administrator {
     /// When, in unix milliseconds.
     pub created_at_ms: i64,
     /// The argon2id hash of the password for the console; empty: none. Feature level 3.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub password_phc: String,
+    #[serde(default, skip_serializing_if = "HashedPassword::is_empty")]
+    pub password_phc: HashedPassword,
     /// Issuer and subject at the OpenID provider, separated by a space; empty: the person is not from there. Feature
     /// level 3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -423,7 +419,7 @@ impl Administrator {
 
     /// The lowest feature level of a cluster that can store this.
     pub(super) fn level(&self) -> u32 {
-        let newer = [&self.password_phc, &self.oidc_subject, &self.certificate];
+        let newer = [&self.password_phc.0, &self.oidc_subject, &self.certificate];
         if self.has_lost_role {
             4
         } else if self.role == AdministratorRole::Helpdesk || newer.iter().any(|field| !field.is_empty()) {

@@ -20,7 +20,7 @@ use crate::route::HttpProxy;
 use crate::setting::Group::{Addresses, Administrators, Availability, BackPressure, General, Security};
 use crate::setting::Kind::{self, Address, List, Number, Switch, Text};
 use crate::setting::{Field, Record, Word, parsed, row, settings};
-use crate::state::Feature;
+use crate::state::{Feature, SealedSecret};
 
 /// Enough for the printers of a site in several /24 networks. A /16 is more often a mistake than intended.
 pub const RELAY_ADDRESSES_MAX_DEFAULT: u64 = 4096;
@@ -89,7 +89,7 @@ settings! {
         /// hosts and domains that nodes reach without https_proxy, separated by commas, such as corp.example
         no_proxy: Vec<String> = Vec::new() => row(31, List, General).bounds(0, 100).level(4);
         /// The password of its user, encrypted with the cluster's data key; empty: none.
-        sealed_proxy_password: String = String::new(), sparse;
+        sealed_proxy_password: SealedSecret = SealedSecret::default(), sparse;
         /// receive connectors to which the role helpdesk may add single addresses, separated by commas
         helpdesk_connectors: Vec<String> = Vec::new() => row(40, List, Administrators).bounds(0, 100).level(3);
         /// the lowest role that sees subjects and headers, and searches by subject: viewer or operator
@@ -111,7 +111,7 @@ settings! {
         /// authorities of the provider's certificate, trusted beside those of the machine; --oidc-ca-file
         oidc_tls_ca: String = String::new() => row(49, Kind::Pem, Administrators).bounds(0, 1 << 16).level(4);
         /// The client secret, encrypted with the cluster's data key; empty: none.
-        sealed_oidc_secret: String = String::new(), sparse;
+        sealed_oidc_secret: SealedSecret = SealedSecret::default(), sparse;
         /// on or off: whether name+tag@DOMAIN follows the alias of name@DOMAIN, unless it has its own alias
         plus_addressing: bool = false => row(22, Switch, Addresses).level(4);
         /// steps of status --setup that this cluster does not need, separated by commas, such as directory,alerts
@@ -279,20 +279,20 @@ pub(super) fn set(
     }
     match password {
         Some((_, sealed)) => {
-            settings.sealed_proxy_password = sealed.clone().unwrap_or_default();
+            settings.sealed_proxy_password = SealedSecret(sealed.clone().unwrap_or_default());
             words.push("its password".to_owned());
         }
         // A password is never sent to another proxy.
-        None if settings.https_proxy != state.settings.https_proxy => settings.sealed_proxy_password.clear(),
+        None if settings.https_proxy != state.settings.https_proxy => settings.sealed_proxy_password.0.clear(),
         None => {}
     }
     match values.iter().find(|(name, _)| name == OIDC_SECRET_KEY) {
         Some((_, sealed)) => {
-            settings.sealed_oidc_secret = sealed.clone().unwrap_or_default();
+            settings.sealed_oidc_secret = SealedSecret(sealed.clone().unwrap_or_default());
             words.push("the client secret".to_owned());
         }
         // A secret is never sent to another provider.
-        None if settings.oidc_issuer != state.settings.oidc_issuer => settings.sealed_oidc_secret.clear(),
+        None if settings.oidc_issuer != state.settings.oidc_issuer => settings.sealed_oidc_secret.0.clear(),
         None => {}
     }
     if settings == *state.settings {

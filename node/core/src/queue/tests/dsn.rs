@@ -93,7 +93,11 @@ async fn smart_host_with_login_gets_reports_from_postmaster() {
         FakeNextHop::start(&scope, FakeReplies { ehlo, password: Some("secret"), ..FakeReplies::default() }).await;
     let open = FakeNextHop::start(&scope, FakeReplies::default()).await;
     let mut login = route(&[service.addr], SendTls::Off);
-    login.auth = Some(RouteAuth { user: "relay".to_owned(), sealed_password: "sealed".to_owned(), oauth: None });
+    login.auth = Some(RouteAuth {
+        user: "relay".to_owned(),
+        sealed_password: posthouse_policy::secret::SealedSecret("sealed".to_owned()),
+        oauth: None,
+    });
     let routes = vec![login, only_for("open.example", &open)];
     let test = TestQueue::start_with(dir.path(), routes, outbound(None), |_, state| {
         state.postmaster = Some("it@corp.example".parse().unwrap());

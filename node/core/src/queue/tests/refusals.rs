@@ -88,7 +88,11 @@ async fn a_quota_that_is_told_at_the_login_fails_no_message() {
     let hop = FakeNextHop::start(&scope, replies).await;
     let mut login = separate(&hop);
     login.max_connections = 1;
-    login.auth = Some(RouteAuth { user: "relay".to_owned(), sealed_password: "sealed".to_owned(), oauth: None });
+    login.auth = Some(RouteAuth {
+        user: "relay".to_owned(),
+        sealed_password: posthouse_policy::secret::SealedSecret("sealed".to_owned()),
+        oauth: None,
+    });
     let test = TestQueue::start(dir.path(), vec![login], outbound(None)).await;
     test.put("a@corp.example", &["first@x.example"], MESSAGE).await;
     wait("the login is refused", || test.queue.index().count(MessageState::Retry) == 1).await;

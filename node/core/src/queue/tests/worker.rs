@@ -14,7 +14,11 @@ async fn message_that_crashes_twice_is_quarantined() {
     let mut poison = route(&[hop.addr], SendTls::Off);
     poison.name = "poison".to_owned();
     poison.address_spaces = vec!["poison.example".parse().unwrap()];
-    poison.auth = Some(RouteAuth { user: "u".to_owned(), sealed_password: "x".to_owned(), oauth: None });
+    poison.auth = Some(RouteAuth {
+        user: "u".to_owned(),
+        sealed_password: posthouse_policy::secret::SealedSecret("x".to_owned()),
+        oauth: None,
+    });
     let mut out = outbound(None);
     out.open_secret = Arc::new(|_| panic!("a message that no worker survives"));
     let test = TestQueue::start(dir.path(), vec![route(&[hop.addr], SendTls::Off), poison], out).await;

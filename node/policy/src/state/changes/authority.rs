@@ -70,7 +70,7 @@ fn replace_secrets(state: &mut ClusterState, revision: u64, new: &NewAuthority) 
     let mut touched = Vec::new();
     for holder in holders {
         for (name, stored) in holder.secrets {
-            if let Some(SealedSecret(sealed)) = resealed.get(&name) {
+            if let Some(sealed) = resealed.get(&name) {
                 stored.clone_from(sealed);
                 *holder.revision = revision;
                 touched.push(holder.key.clone());

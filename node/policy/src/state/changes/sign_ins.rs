@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::secret::HashedPassword;
 use crate::state::apply::{Done, check_revision, put as put_object};
 use crate::state::refusals::denied;
 use crate::state::{ClusterState, Command, ObjectKey, Refusal};
@@ -44,7 +45,7 @@ pub struct NewSignIn {
     /// The same of the link that it uses up.
     pub spends: Option<String>,
     /// The hash of the person's new password, which ends all their other sign-ins.
-    pub password_phc: Option<String>,
+    pub password_phc: Option<HashedPassword>,
 }
 
 /// The revision of the command is that of the person whose password was checked.

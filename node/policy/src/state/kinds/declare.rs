@@ -50,6 +50,13 @@ macro_rules! kinds {
             /// In the order of their keys.
             pub const ALL: &[Self] = &[$(Self::$kind),+];
 
+            /// The stored forms of the secrets in an [object's JSON](ClusterState::object_json), found by their types.
+            /// `None` if the JSON is not of this kind.
+            #[must_use]
+            pub fn secrets_in(self, json: &str) -> Option<Vec<String>> {
+                match self { $(Self::$kind => <$store as Store>::secrets(json),)+ }
+            }
+
             fn byte(self) -> u8 {
                 match self { $(Self::$kind => $byte,)+ }
             }

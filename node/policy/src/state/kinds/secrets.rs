@@ -17,7 +17,7 @@ pub(in crate::state) struct Holder<'a> {
 }
 
 /// A secret, and the field that has it in sealed form.
-type Slot<'a> = (SecretName<'a>, &'a mut String);
+type Slot<'a> = (SecretName<'a>, &'a mut SealedSecret);
 
 impl ClusterState {
     /// All secrets, each as `again` seals it. `again` gets the [context](SecretName::context) and the stored secret.
@@ -30,7 +30,7 @@ impl ClusterState {
     ) -> Result<Vec<Resealed>, E> {
         let mut copy = self.clone();
         let secrets = super::holders(&mut copy).into_iter().flat_map(|holder| holder.secrets);
-        secrets.map(|(name, sealed)| Ok(name.with(again(&name.context(), &SealedSecret(sealed.clone()))?))).collect()
+        secrets.map(|(name, sealed)| Ok(name.with(again(&name.context(), sealed)?))).collect()
     }
 }
 
@@ -68,20 +68,20 @@ pub(super) fn of_routes(routes: &mut Objects<String, Arc<SendConnector>>) -> Vec
 
 pub(super) fn of_certificates(certificates: &mut Objects<String, Arc<Certificate>>) -> Vec<Holder<'_>> {
     of_each(certificates, ObjectKey::Certificate, |name, found| {
-        vec![(SecretName::Certificate { name }, &mut Arc::make_mut(found).sealed_key.0)]
+        vec![(SecretName::Certificate { name }, &mut Arc::make_mut(found).sealed_key)]
     })
 }
 
 pub(super) fn of_fronts(fronts: &mut Objects<String, FrontMember>) -> Vec<Holder<'_>> {
     of_each(fronts, ObjectKey::Front, |front, found| {
-        found.keys.iter_mut().map(|key| (SecretName::FrontKey { front, id: &key.id }, &mut key.sealed_key.0)).collect()
+        found.keys.iter_mut().map(|key| (SecretName::FrontKey { front, id: &key.id }, &mut key.sealed_key)).collect()
     })
 }
 
 pub(super) fn of_dkim(domains: &mut Objects<String, DkimDomain>) -> Vec<Holder<'_>> {
     of_each(domains, ObjectKey::Dkim, |domain, found| {
         let keys = found.keys.iter_mut();
-        keys.map(|key| (SecretName::DkimKey { domain, selector: &key.selector }, &mut key.sealed_key.0)).collect()
+        keys.map(|key| (SecretName::DkimKey { domain, selector: &key.selector }, &mut key.sealed_key)).collect()
     })
 }
 

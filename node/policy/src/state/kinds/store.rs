@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::connector::RemoteIpRange;
+use crate::secret::secrets_read_by;
 use crate::state::{
     AllowlistEntry, ClusterFacts, Entries, LEVEL, ObjectKey, Objects, Settings, SnapshotError, Versioned,
 };
@@ -27,6 +28,11 @@ pub(super) trait Store {
 
     /// An object as the history has it. Objects without a revision have no history.
     fn json(&self, _: &Self::Name) -> Option<String> {
+        None
+    }
+
+    /// The secrets in a [`Self::json`], as they are stored; `None` if it cannot be read.
+    fn secrets(_: &str) -> Option<Vec<String>> {
         None
     }
 
@@ -58,6 +64,10 @@ where
 
     fn json(&self, (name,): &(K,)) -> Option<String> {
         self.get(name).map(|found| json(&found.value))
+    }
+
+    fn secrets(json: &str) -> Option<Vec<String>> {
+        secrets_in::<V>(json)
     }
 
     fn restore(&mut self, key: &ObjectKey, name: (K,), json: Option<&str>, revision: u64) -> Result<(), SnapshotError> {
@@ -130,6 +140,10 @@ impl Store for Arc<Settings> {
         Some(json(&Settings { revision: 0, ..Settings::clone(self) }))
     }
 
+    fn secrets(json: &str) -> Option<Vec<String>> {
+        secrets_in::<Settings>(json)
+    }
+
     fn restore(&mut self, key: &ObjectKey, (): (), json: Option<&str>, revision: u64) -> Result<(), SnapshotError> {
         *self = Self::new(self.rolled_back_to(parse(key, json.ok_or(SnapshotError::Key)?)?, revision));
         Ok(())
@@ -161,6 +175,10 @@ impl Store for Arc<BTreeMap<String, Entries>> {
         self.stored(name).map(|found| json(&found.value))
     }
 
+    fn secrets(json: &str) -> Option<Vec<String>> {
+        secrets_in::<AllowlistEntry>(json)
+    }
+
     fn restore(
         &mut self,
         key: &ObjectKey,
@@ -183,6 +201,10 @@ impl Store for Arc<BTreeMap<String, Entries>> {
 
 fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("objects have string keys only")
+}
+
+fn secrets_in<T: DeserializeOwned>(json: &str) -> Option<Vec<String>> {
+    secrets_read_by(|| serde_json::from_str::<T>(json))
 }
 
 fn parse<T: DeserializeOwned>(key: &ObjectKey, json: &str) -> Result<T, SnapshotError> {
