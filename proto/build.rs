@@ -11,6 +11,39 @@ use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MethodDescrip
 /// Calls that the JSON API leaves out: only members make the first, and the second needs the caller's certificate.
 const NOT_AS_JSON: [&str; 2] = ["AddDataKey", "RenewCertificate"];
 
+/// The fields that have a secret. `Debug` prints only the name of their message. A request is serialized without them,
+/// so they cannot reach the audit trail. Errors of the JSON API do not quote them.
+const SECRET_FIELDS: [(&str, &[&str]); 28] = [
+    ("AddDataKeyRequest", &["data_keys"]),
+    ("AddDkimKeyRequest", &["private_key"]),
+    ("BeginOidcReply", &["flow"]),
+    ("CreateBackupReply", &["file"]),
+    ("CreateBackupRequest", &["passphrase"]),
+    ("CreateConsoleLinkReply", &["url"]),
+    ("CreateCredentialsReply", &["generated_passwords"]),
+    ("CreateJoinTokenReply", &["token", "command"]),
+    ("DataKeyReply", &["data_key"]),
+    ("FrontView", &["signing_key"]),
+    ("ImportCertificateRequest", &["key_pem"]),
+    ("InitClusterReply", &["admin_key_pem"]),
+    ("JoinClusterRequest", &["token"]),
+    ("JoinReply", &["front_key"]),
+    ("JoinRequest", &["token_secret"]),
+    ("OidcReturn", &["flow", "code"]),
+    ("PutAdministratorReply", &["key_pem", "token"]),
+    ("PutAlertRequest", &["url"]),
+    ("PutCredentialReply", &["generated_password"]),
+    ("PutCredentialRequest", &["password"]),
+    ("PutDirectoryRequest", &["password"]),
+    ("PutRouteRequest", &["auth_password", "oauth_secret"]),
+    ("RestoreObjectRequest", &["value"]),
+    ("SetSettingsRequest", &["proxy_password", "oidc_secret"]),
+    ("SignInReply", &["secret"]),
+    ("SignInRequest", &["link", "password"]),
+    ("SurveyRequest", &["token_secret"]),
+    ("TestCredentialRequest", &["password"]),
+];
+
 const ADMIN_CALLS: &str = "
 /// A call of the admin service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +100,24 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(out.join("json_calls.rs"), table + "]")?;
     std::fs::write(out.join("admin_calls.rs"), admin_calls(&calls))?;
     std::fs::write(out.join("messages.rs"), schemas(&pool, &comments))?;
+    let mut debugs = String::new();
+    for (name, fields) in SECRET_FIELDS {
+        let message = pool.get_message_by_name(&format!("posthouse.v1.{name}")).ok_or(name)?;
+        for field in fields {
+            message.get_field_by_name(field).ok_or(*field)?;
+            if calls.iter().any(|call| call.input() == message) {
+                builder =
+                    builder.field_attribute(format!(".posthouse.v1.{name}.{field}"), "#[serde(skip_serializing)]");
+            }
+        }
+        builder = builder.skip_debug([format!(".posthouse.v1.{name}")]);
+        writeln!(
+            debugs,
+            "impl std::fmt::Debug for {name} {{ fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {{ \
+             f.debug_struct({name:?}).finish_non_exhaustive() }} }}"
+        )?;
+    }
+    std::fs::write(out.join("secret_debugs.rs"), debugs)?;
     // Requests, and the messages in them, are read from JSON. The tables of settings fill some by the same names.
     let mut read = BTreeSet::from([".posthouse.v1.StringList"]);
     while let Some(path) = unread.pop() {
@@ -191,8 +242,10 @@ fn field_schema(field: &FieldDescriptor, comment: &str) -> String {
     };
     let oneof = field.containing_oneof().filter(|_| !field.field_descriptor_proto().proto3_optional());
     let (name, json_name, oneof) = (field.name(), field.json_name(), oneof.as_ref().map(|oneof| oneof.name()));
+    let is_secret =
+        SECRET_FIELDS.iter().any(|(own, fields)| *own == field.parent_message().name() && fields.contains(&name));
     format!(
         "FieldSchema {{ name: {name:?}, json_name: {json_name:?}, comment: {comment:?}, kind: FieldKind::{kind}, \
-         shape: FieldShape::{shape}, oneof: {oneof:?} }},\n"
+         shape: FieldShape::{shape}, oneof: {oneof:?}, is_secret: {is_secret} }},\n"
     )
 }

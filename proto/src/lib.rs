@@ -14,6 +14,7 @@ pub mod words;
 pub mod v1 {
     #![allow(missing_docs, unreachable_pub, unused_qualifications, elided_lifetimes_in_paths, clippy::all)]
     tonic::include_proto!("posthouse.v1");
+    include!(concat!(env!("OUT_DIR"), "/secret_debugs.rs"));
 }
 
 /// Metadata key under which a failed call carries an encoded [`v1::Problem`] (`-bin`: binary, see gRPC).

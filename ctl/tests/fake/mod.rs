@@ -59,8 +59,8 @@ impl Fake {
         }
     }
 
-    fn answer<Q: Serialize, T: Clone + 'static>(&self, method: &str, request: &Q) -> Result<Response<T>, Status> {
-        self.asked.lock().unwrap().push((method.to_owned(), serde_json::to_value(request).unwrap()));
+    fn answer<Q: Serialize + Any, T: Clone + 'static>(&self, method: &str, request: &Q) -> Result<Response<T>, Status> {
+        self.asked.lock().unwrap().push((method.to_owned(), with_secrets(request)));
         let answers = self.answers.lock().unwrap();
         let found = answers.get(method).and_then(|answer| answer.downcast_ref::<Result<T, Status>>());
         found.cloned().unwrap_or_else(|| Err(Status::unimplemented(method))).map(Response::new)
@@ -121,6 +121,21 @@ impl Fake {
     fn router(self) -> tonic::transport::server::Router {
         Server::builder().add_service(AdminServer::new(self.clone())).add_service(LocalServer::new(self))
     }
+}
+
+/// A request as JSON, with the secret fields that its serialization leaves out.
+fn with_secrets(request: &(impl Serialize + Any)) -> Value {
+    let (mut json, request) = (serde_json::to_value(request).unwrap(), request as &dyn Any);
+    if let Some(put) = request.downcast_ref::<v1::PutCredentialRequest>() {
+        json["password"] = put.password.clone().into();
+    } else if let Some(test) = request.downcast_ref::<v1::TestCredentialRequest>() {
+        json["password"] = test.password.clone().into();
+    } else if let Some(put) = request.downcast_ref::<v1::PutRouteRequest>() {
+        json["auth_password"] = put.auth_password.clone().into();
+    } else if let Some(import) = request.downcast_ref::<v1::ImportCertificateRequest>() {
+        json["key_pem"] = import.key_pem.clone().into();
+    }
+    json
 }
 
 fn runtime() -> tokio::runtime::Runtime {

@@ -37,7 +37,7 @@ impl<'a> Audit<'a> {
         Self::begin(context, actor, name, Repeat::Search, serde_json::to_value(request).unwrap_or_default())
     }
 
-    /// An export or a change. All fields of `request` are recorded, so it must have no secret.
+    /// An export or a change. All fields of `request` are recorded, except the secret fields of the API.
     pub(crate) fn action(context: &'a Context, actor: &Actor, name: &str, request: &impl Serialize) -> Self {
         Self::begin(context, actor, name, Repeat::Never, serde_json::to_value(request).unwrap_or_default())
     }

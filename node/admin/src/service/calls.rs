@@ -133,7 +133,7 @@ calls! { |context, actor, head, request|
     CreateCredentials: Administer => credential::create_all(context, actor, request).await,
     DeleteCredential: Administer => write_by_name(context, actor, request, credential::deletion).await,
     TestCredential: Task::Test =>
-        Audit::action(context, actor, "credential test", &serde_json::json!({"user": request.user}))
+        Audit::action(context, actor, "credential test", &request)
             .end_test(credential::test(context, request).await, |reply| reply.ok.then_some(1)).await,
     ListDirectories: View => Ok(directory::list(&context.view())),
     PutDirectory: Administer => directory::put(context, actor, request).await,

@@ -7,7 +7,7 @@ use std::fmt;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use posthouse_proto::schema::{FieldKind, FieldSchema, FieldShape, MessageSchema, messages};
-use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Unexpected, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, Error, Expected, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde_json::{Map, Value};
 
 /// Up to this number, a float has every integer.
@@ -82,7 +82,14 @@ impl Wanted {
             if !seen.insert(wanted.name) {
                 return Err(Error::duplicate_field(wanted.name));
             }
-            let (name, value) = match (map.next_value_seed(wanted)?, around) {
+            let value = match map.next_value_seed(wanted) {
+                Err(_) if fields().any(|field| field.is_secret && field.name == wanted.name) => {
+                    let expected: &dyn Expected = &wanted;
+                    return Err(Error::custom(format_args!("invalid value, expected {expected}")));
+                }
+                value => value?,
+            };
+            let (name, value) = match (value, around) {
                 (Value::Null, _) => continue,
                 (value, Some(oneof)) => (oneof, Value::from_iter([(wanted.name, value)])),
                 (value, None) => (wanted.name, value),
