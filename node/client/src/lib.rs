@@ -12,6 +12,7 @@ mod input_error;
 pub mod keepalived;
 pub mod messages;
 pub mod parse;
+pub mod password_advice;
 pub mod preset;
 pub mod range_list;
 pub mod replies;

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use posthouse_client::password_advice;
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::connector::Domains;
 use posthouse_policy::credential::{
@@ -18,7 +19,7 @@ use posthouse_runtime::shutdown::run_blocking;
 use posthouse_smtp::mail::Domain;
 use tonic::Status;
 
-use super::{directory, password_advice};
+use super::directory;
 use crate::context::Context;
 use crate::convert;
 use crate::problem::{carried, invalid, reject, status};

@@ -15,7 +15,6 @@ mod explain_session;
 pub(super) mod history;
 pub(super) mod https_proxy;
 pub(super) mod oidc_settings;
-mod password_advice;
 mod restore;
 pub(super) mod route;
 mod route_host;

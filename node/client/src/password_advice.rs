@@ -56,7 +56,7 @@ const COMMON: [&str; 48] = [
 ];
 
 /// What is risky or will not work about a password for `user`.
-pub(crate) fn warnings(user: &str, password: &str) -> Vec<String> {
+pub fn warnings(user: &str, password: &str) -> Vec<String> {
     let (folded, own) = (password.to_lowercase(), user.to_lowercase());
     let mut warnings = Vec::new();
     let characters = password.chars().count();
