@@ -305,8 +305,8 @@ pub const ALL: &[ProblemCode] = &[
         "PH-AUTH-009",
         Exit::Invalid,
         "The new password cannot be used.",
-        "A password for the console has 12 to 1024 characters.",
-        "Use a longer one, such as four random words.",
+        "A password for the console has 12 to 1024 characters, and is not mostly the name, a common password, a row of keys or a repetition.",
+        "Use four random words, or a password manager.",
     ),
     row(
         "PH-AUTH-010",

@@ -1,4 +1,21 @@
-//! Warnings about passwords that an administrator chose. Devices with weak ones go on working, so nothing is refused.
+//! Judges passwords that a person chose. A device with a weak password must go on working, so it gets only a warning.
+//! A weak password for the console is refused.
+
+/// Of a password for the console, as of the passphrase of a backup.
+pub const CONSOLE_CHARACTERS_MIN: usize = 12;
+/// A password for the console needs so many parts that must each be guessed.
+const GUESSED_PARTS_MIN: usize = 8;
+/// From this length on, a part that a known text has counts as one guess.
+const KNOWN_CHARACTERS_MIN: usize = 4;
+/// Rows of keyboards, and what people count up.
+const SEQUENCES: [&str; 6] = [
+    "abcdefghijklmnopqrstuvwxyz",
+    "01234567890123456789",
+    "qwertyuiopasdfghjklzxcvbnm",
+    "qwertzuiopasdfghjklyxcvbnm",
+    "azertyuiopqsdfghjklmwxcvbn",
+    "1qaz2wsx3edc4rfv",
+];
 
 /// Shorter passwords are guessed.
 const CHARACTERS_MIN: usize = 8;
@@ -83,6 +100,33 @@ pub fn warnings(user: &str, password: &str) -> Vec<String> {
     warnings
 }
 
+/// Why `user` cannot have this password for the console, if it is so.
+pub fn refusal_for_console(user: &str, password: &str) -> Option<String> {
+    if password.chars().count() < CONSOLE_CHARACTERS_MIN {
+        return Some(format!("it has fewer than {CONSOLE_CHARACTERS_MIN} characters"));
+    }
+    let cause = "it is mostly your name, a common password, a row of keys or a repetition, which are guessed first";
+    is_guessed_early(&user.to_lowercase(), &password.to_lowercase()).then(|| cause.to_owned())
+}
+
+/// Splits a password into single characters, and into parts that a known text or its own beginning has.
+fn is_guessed_early(user: &str, password: &str) -> bool {
+    let reversed = SEQUENCES.map(|sequence| sequence.chars().rev().collect::<String>());
+    let known = [&COMMON[..], &SEQUENCES, &reversed.each_ref().map(String::as_str), &[user, "posthouse"]].concat();
+    let mut rest = password;
+    for _ in 1..GUESSED_PARTS_MIN {
+        let earlier = &password[..password.len() - rest.len()];
+        let beginnings = rest.char_indices().map(|(at, last)| &rest[..at + last.len_utf8()]);
+        let is_known = |part: &&str| earlier.contains(part) || known.iter().any(|text| text.contains(part));
+        let length = match beginnings.take_while(is_known).last() {
+            Some(part) if part.chars().count() >= KNOWN_CHARACTERS_MIN => part.len(),
+            _ => rest.chars().next().map_or(0, char::len_utf8),
+        };
+        rest = &rest[length..];
+    }
+    rest.is_empty()
+}
+
 fn all_same(text: &str) -> bool {
     text.chars().all(|character| text.starts_with(character))
 }
@@ -90,6 +134,28 @@ fn all_same(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_console_refuses_what_is_guessed_first() {
+        let is_refused = |password| refusal_for_console("Anna.Berg@corp.example", password).is_some();
+        for weak in [
+            "kZ7#pq2Lw9x",
+            "aaaaaaaaaaaa",
+            "ääääääääääääääää",
+            "abababababab",
+            "123456789012",
+            "ZYXWVUTSRQPO",
+            "Password1234!",
+            "qwertz123456",
+            "anna.berg2027",
+            "PosthouseAdmin1!",
+        ] {
+            assert!(is_refused(weak), "{weak}");
+        }
+        for good in ["kZ7#pq2Lw9xT", "correct horse battery", "anna has a long password", "größe-tür-日本語-42"] {
+            assert!(!is_refused(good), "{good}");
+        }
+    }
 
     #[test]
     fn weak_passwords_are_named() {

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_client::password_advice::refusal_for_console;
 use posthouse_core::counts::Counts;
 use posthouse_core::pki::{random, sha256_hex};
 use posthouse_core::rpc::peer;
@@ -30,8 +31,6 @@ use crate::records::audit;
 use crate::rights::{Actor, Right, bearer, signed_in};
 use crate::write::write;
 
-/// As for the passphrase of a backup.
-const PASSWORD_CHARS_MIN: usize = 12;
 /// How long a sign-in waits for its turn to hash a password.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it waits for the other nodes, which the next request may reach.
@@ -125,8 +124,8 @@ impl VisitorsService {
                 return Err(self.fail(source, "", "passwords are switched off", "console_passwords is off"));
             }
             let unusable = |cause: String| reject("PH-AUTH-009", "this password cannot be used", cause);
-            if password.chars().count() < PASSWORD_CHARS_MIN {
-                return Err(unusable(format!("it has fewer than {PASSWORD_CHARS_MIN} characters")));
+            if let Some(cause) = refusal_for_console(&link.user, &password) {
+                return Err(unusable(cause));
             }
             let turn = self.turn().await?;
             let (hashed, _turn) = run_blocking(move || (hash(password.as_bytes(), &random()), turn)).await;

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use http::StatusCode;
 use maud::{Markup, html};
+use posthouse_client::password_advice::{CONSOLE_CHARACTERS_MIN, refusal_for_console};
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
@@ -14,8 +15,6 @@ use crate::sign_in;
 use crate::ui::forms::Field;
 use crate::visit::{Role, Visit};
 
-/// The service has the same limit, but checks it only after the person was created.
-const PASSWORD_CHARS_MIN: usize = 12;
 /// How long the sign-in waits until the nodes have the invitation.
 const NODES_TIMEOUT_MS: u64 = 1500;
 
@@ -34,7 +33,7 @@ pub(super) fn form(visit: &Visit, basics: &Basics) -> Markup {
     let zones: Vec<_> = unlisted.into_iter().chain(&*ZONES).map(|zone| (zone.as_str(), zone.as_str())).collect();
     let is_zone_open = basics.time_zone == "UTC" && basics.postmaster.is_empty() && !visit.is_post;
     let secret = |name, label, hint| Field { is_secret: true, ..Field::new(name, label, hint) }.needed().show(visit);
-    let length = format!("at least {PASSWORD_CHARS_MIN} characters");
+    let length = format!("at least {CONSOLE_CHARACTERS_MIN} characters");
     let postmaster = Field::new("postmaster", "Postmaster", "gets the mail for postmaster, such as it@corp.example");
     html! { form.stack method="post" action="/setup/basics" data-own-zone[is_zone_open] {
         @if basics.needs_administrator { div.form {
@@ -76,8 +75,8 @@ async fn checked_person(visit: &Visit) -> Result<Option<(String, String)>, Failu
     }
     let user = visit.params.needed("user")?;
     let password = visit.typed_secret("password").unwrap_or_default();
-    if password.chars().count() < PASSWORD_CHARS_MIN {
-        let cause = format!("it has fewer than {PASSWORD_CHARS_MIN} characters");
+    // The service checks this only after the person was created.
+    if let Some(cause) = refusal_for_console(&user, &password) {
         return Err(Failure::invalid("this password cannot be used", cause));
     }
     if visit.params.exact("again") != Some(&password) {

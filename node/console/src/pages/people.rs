@@ -41,6 +41,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
             (head(visit, "People", &[begin("Invite a person", "/change/invite", &[])], &lead))
             (table)
             p { a href="/roles" { "What each role may do" } }
+            p.muted { "A password has no second factor. For a second factor, let people sign in by OpenID Connect." }
             (Command::new("user list"))
         }
     };
