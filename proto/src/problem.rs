@@ -325,8 +325,8 @@ pub const ALL: &[ProblemCode] = &[
     row(
         "PH-AUTH-012",
         Exit::NotPermitted,
-        "The sign-in is too old for a backup or a join token.",
-        "Both give all keys, so a browser gets them only within ten minutes after the sign-in.",
+        "The sign-in is too old for this.",
+        "A backup, a join token, access with the role admin and the settings of sign-ins lead to all keys. A browser gets them only within ten minutes after the sign-in.",
         "Sign out, and sign in again.",
     ),
     row(

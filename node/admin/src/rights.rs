@@ -138,17 +138,8 @@ pub(super) fn signed_in<'a>(state: &'a ClusterState, secret: &str) -> Option<&'a
 }
 
 /// When the caller signed in, if it is a browser.
-pub(super) fn signed_in_at_ms<T>(context: &Context, request: &Request<T>) -> Option<i64> {
+fn signed_in_at_ms<T>(context: &Context, request: &Request<T>) -> Option<i64> {
     Some(context.view().state.sign_ins.get(&sha256_hex(bearer(request)?.as_bytes()))?.value.created_at_ms)
-}
-
-/// Refuses `what` to a browser that signed in long ago.
-pub(super) fn needs_fresh_sign_in(signed_in_at_ms: Option<i64>, what: &str) -> Result<(), Status> {
-    if signed_in_at_ms.is_some_and(|at_ms| now_ms() - at_ms > SIGN_IN_AGE_MAX_MS) {
-        let cause = "you signed in more than ten minutes ago";
-        return Err(reject("PH-AUTH-012", format!("{what} needs a new sign-in"), cause));
-    }
-    Ok(())
 }
 
 /// The caller's name in the history, and its right. `None` for strangers.
@@ -198,8 +189,17 @@ pub(super) fn authorize<T>(context: &Context, request: &Request<T>, right: Right
     }
     let is_member = matches!(info.identity, PeerIdentity::Node { .. });
     let administrator_key = matches!(info.identity, PeerIdentity::Admin { .. }).then_some(info.key);
-    let repeats_secrets = signed_in_at_ms(context, request).is_some();
-    let actor = Actor { who, right: has, from: info.from, is_member, administrator_key, repeats_secrets, trial: None };
+    let signed_in_at_ms = signed_in_at_ms(context, request);
+    let actor = Actor {
+        who,
+        right: has,
+        from: info.from,
+        is_member,
+        administrator_key,
+        signed_in_at_ms,
+        repeats_secrets: signed_in_at_ms.is_some(),
+        trial: None,
+    };
     actor.needs(right)?;
     Ok(actor)
 }
@@ -214,6 +214,8 @@ pub(crate) struct Actor {
     pub(crate) is_member: bool,
     /// SHA-256 of the public key in an administrator's certificate.
     pub(crate) administrator_key: Option<String>,
+    /// When the caller signed in, if it is a browser.
+    pub(crate) signed_in_at_ms: Option<i64>,
     /// A stored secret must be given again for a new server. It holds for browsers, and for tests of changes.
     pub(crate) repeats_secrets: bool,
     /// If present, changes are tried on this copy of the state and not proposed.
@@ -229,6 +231,15 @@ impl Actor {
     /// Whether a change with these options is only tried. Then nothing beside the state may change either.
     pub(crate) fn is_dry_run(&self, options: Option<&v1::WriteOptions>) -> bool {
         self.trial.is_some() || options.is_some_and(|options| options.dry_run)
+    }
+
+    /// Refuses `what` to a browser that signed in long ago. Tokens and certificates have no sign-in.
+    pub(super) fn needs_fresh_sign_in(&self, what: &str) -> Result<(), Status> {
+        if self.signed_in_at_ms.is_some_and(|at_ms| now_ms() - at_ms > SIGN_IN_AGE_MAX_MS) {
+            let cause = "it leads to the keys of the cluster, and you signed in more than ten minutes ago";
+            return Err(reject("PH-AUTH-012", format!("{what} needs a new sign-in"), cause));
+        }
+        Ok(())
     }
 
     /// Refuses a caller who may not replace this certificate.

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use crate::context::Context;
 use crate::problem::{internal, reject};
-use crate::rights::needs_fresh_sign_in;
+use crate::rights::Actor;
 
 /// Largest backup in one answer.
 const BACKUP_BYTES_MAX: usize = 200 << 20;
@@ -46,13 +46,12 @@ impl Context {
     }
 }
 
-/// `signed_in_at_ms` is absent for tokens and certificates.
 pub(crate) async fn create(
     context: &Context,
-    signed_in_at_ms: Option<i64>,
+    actor: &Actor,
     request: v1::CreateBackupRequest,
 ) -> Result<v1::CreateBackupReply, Status> {
-    needs_fresh_sign_in(signed_in_at_ms, "a backup")?;
+    actor.needs_fresh_sign_in("a backup")?;
     if request.passphrase.chars().count() < posthouse_policy::backup::PASSPHRASE_LENGTH_MIN {
         return Err(reject("PH-BACKUP-001", "the passphrase is not valid", BackupError::WeakPassphrase));
     }

@@ -234,6 +234,7 @@ impl VisitorsService {
             from,
             is_member: false,
             administrator_key: None,
+            signed_in_at_ms: None,
             repeats_secrets: true,
             trial: None,
         };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use posthouse_policy::state::Task;
 use posthouse_proto::v1;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use crate::alerts;
 use crate::cluster::{self, join_tokens};
@@ -12,20 +12,17 @@ use crate::context::Context;
 use crate::messages;
 use crate::messages::queue::{self, Verb};
 use crate::records::audit::Audit;
-use crate::rights::{Actor, needs_fresh_sign_in, signed_in_at_ms};
+use crate::rights::Actor;
 use crate::setup::{evidence, route_test, test_message};
 
 pub(super) async fn create_join_token(
     context: &Context,
     actor: &Actor,
-    head: &Request<()>,
     request: v1::CreateJoinTokenRequest,
 ) -> Result<v1::CreateJoinTokenReply, Status> {
-    let signed_in_at_ms = signed_in_at_ms(context, head);
-    needs_fresh_sign_in(signed_in_at_ms, "a join token")?;
     let is_dry_run = actor.is_dry_run(request.options.as_ref());
     let made = join_tokens::create_join_token(context, actor, request).await?;
-    if signed_in_at_ms.is_some() && !is_dry_run {
+    if actor.signed_in_at_ms.is_some() && !is_dry_run {
         let text = format!("{} made join token {} in the console, from {}", actor.who, made.id, actor.from);
         Box::pin(alerts::notify(context, "join_token_created", &text)).await;
     }
@@ -35,11 +32,10 @@ pub(super) async fn create_join_token(
 pub(super) async fn create_backup(
     context: &Context,
     actor: &Actor,
-    head: &Request<()>,
     request: v1::CreateBackupRequest,
 ) -> Result<v1::CreateBackupReply, Status> {
     let audit = Audit::action(context, actor, evidence::BACKUP, &());
-    let made = cluster::backup::create(context, signed_in_at_ms(context, head), request).await;
+    let made = cluster::backup::create(context, actor, request).await;
     if made.is_ok() {
         let text = format!("{} took a backup with all keys of the cluster, from {}", actor.who, actor.from);
         Box::pin(alerts::notify(context, "backup_taken", &text)).await;

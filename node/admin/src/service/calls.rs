@@ -84,8 +84,8 @@ calls! { |context, actor, head, request|
         let members = status::members::status(context).await.members;
         upgrade::finish(context, actor, &members, request).await
     },
-    CreateBackup: Administer => audited::create_backup(context, actor, head, request).await,
-    CreateJoinToken: Administer => audited::create_join_token(context, actor, head, request).await,
+    CreateBackup: Administer => audited::create_backup(context, actor, request).await,
+    CreateJoinToken: Administer => audited::create_join_token(context, actor, request).await,
     ListJoinTokens: View => Ok(join_tokens::list_join_tokens(context)),
     RevokeJoinToken: Administer => write_by_name(context, actor, request, |id| Change::RevokeJoinToken { id }).await,
     RotateAuthority: Administer => authority::rotate(context, actor, request).await,

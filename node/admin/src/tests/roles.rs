@@ -108,7 +108,7 @@ impl Site {
             channels.insert(role, member.admit(name, role, false, "").await);
             member.admit(&format!("{name}-script"), role, false, &format!("PHT1-{name}")).await;
             let (user, kind, from) = (name.to_owned(), SignInKind::Session, String::new());
-            let sign_in = SignIn { user, kind, from, created_at_ms: 0, expires_at_ms: i64::MAX };
+            let sign_in = SignIn { user, kind, from, created_at_ms: now_ms(), expires_at_ms: i64::MAX };
             let sha256 = sha256_hex(format!("PHS1-{name}").as_bytes());
             member.change(Change::PutSignIn(NewSignIn { sha256, sign_in, spends: None, password_phc: None })).await;
         }

@@ -1,6 +1,7 @@
 //! Proposes changes to the cluster. A dry run applies the change to a copy of the state. A change is repeated if its
 //! object changed between read and write.
 
+mod browser_guard;
 pub(crate) mod catch_up;
 pub(crate) mod differences;
 pub(crate) mod public_suffix;
@@ -57,6 +58,7 @@ pub(super) async fn write(
     if matches!(command.change, Change::Rollback { .. } | Change::Undo { .. }) && !command.accept_risk {
         public_suffix::check_rollback(&context.view(), &command)?;
     }
+    browser_guard::check(actor, &actor.view(context), &command)?;
     if dry_run {
         context.raft.check(&command).map_err(|error| not_committed(&error))?;
     }
