@@ -1590,6 +1590,13 @@ pub const ALL: &[ProblemCode] = &[
         "It appears in the history, in a certificate and in the name of a file.",
         "Use a name such as first.last or first.last@corp.example.",
     ),
+    row(
+        "PH-USER-006",
+        Exit::No,
+        "No admin would be left.",
+        "A change in the console, and a change with --cascade, must leave a person with the role admin who has a certificate or can sign in.",
+        "Invite another admin, and wait until they have signed in.",
+    ),
 ];
 
 #[cfg(test)]

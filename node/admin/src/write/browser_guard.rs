@@ -1,11 +1,14 @@
-//! What a browser may not change, because it may have been left open. The rules compare the state before and after a
-//! change, so they hold for an undo too. Tokens and certificates are exempt, so that no script stops.
+//! What a browser may not change: it may have been left open, and its user may have no shell. The rules compare the
+//! state before and after a change, so they hold for an undo too. Tokens and certificates are exempt, so that no
+//! script stops.
 
 use posthouse_policy::state::{
     Administrator, AdministratorRole, Change, ClusterState, Command, Settings, SignInKind, StateView, apply,
 };
 use tonic::Status;
 
+use crate::config::oidc_settings::missing;
+use crate::problem::reject;
 use crate::rights::Actor;
 
 /// Refuses the command of a browser if it breaks a rule.
@@ -45,7 +48,27 @@ fn compare(actor: &Actor, before: &ClusterState, after: &ClusterState, now_ms: i
     if sign_in_settings(&before.settings) != sign_in_settings(&after.settings) {
         actor.needs_fresh_sign_in("a change of how people sign in")?;
     }
+    keep_an_admin(before, after, now_ms)
+}
+
+/// Refuses a change after which no person can act as admin. A token does not count, because it opens no console, nor does
+/// an invitation that may never be accepted.
+pub(crate) fn keep_an_admin(before: &ClusterState, after: &ClusterState, now_ms: i64) -> Result<(), Status> {
+    let has_admin = |state: &ClusterState| {
+        state.administrators.values().any(|found| can_act(&found.value, &state.settings, now_ms))
+    };
+    if has_admin(before) && !has_admin(after) {
+        return Err(reject("PH-USER-006", "no admin would be left", "no other person with the role admin can sign in"));
+    }
     Ok(())
+}
+
+fn can_act(person: &Administrator, settings: &Settings, now_ms: i64) -> bool {
+    let has_password = settings.console_passwords && !person.password_phc.is_empty();
+    let has_provider = !person.oidc_subject.is_empty() && missing(settings).is_none();
+    person.role == AdministratorRole::Admin
+        && person.is_active(now_ms)
+        && (has_password || has_provider || !person.public_key.is_empty())
 }
 
 /// Whether `new` is an admin who was none `before`, or had another secret or an earlier end.
