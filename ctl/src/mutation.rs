@@ -64,6 +64,7 @@ impl WriteFlags {
             if_revision: self.if_revision,
             dry_run: self.dry_run,
             accept_risk,
+            cascade: false,
         }
     }
 

@@ -11,7 +11,7 @@ use posthouse_policy::advice::{WarningKind, command};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     CreateConsoleLinkRequest, ListAdministratorsReply, ListRequest, NameRequest, PutAdministratorReply,
-    PutAdministratorRequest, WriteReply,
+    PutAdministratorRequest, WriteOptions, WriteReply,
 };
 use serde_json::json;
 
@@ -38,12 +38,15 @@ pub(crate) enum UserCommand {
     /// Change the role or the end of an administrator's access
     Set(SetArgs),
     /// Refuse an administrator until they are enabled again
-    Disable(NamedArgs),
+    Disable(WithdrawArgs),
     /// Admit a disabled administrator again
     Enable(NamedArgs),
-    /// Remove an administrator; their certificate and token end at once
+    /// Remove an administrator; their certificate, password and sessions end at once
     #[command(visible_alias = "delete")]
-    Remove(NamedArgs),
+    #[command(before_help = "Examples:
+  posthousectl user remove anna --dry-run   # names the tokens and invitations that she has made
+  posthousectl user remove anna --cascade   # ends them too")]
+    Remove(WithdrawArgs),
 }
 
 /// `api-token …`.
@@ -55,7 +58,7 @@ pub(crate) enum TokenCommand {
     Create(TokenArgs),
     /// Remove a token
     #[command(visible_alias = "delete")]
-    Remove(NamedArgs),
+    Remove(WithdrawArgs),
 }
 
 /// What an administrator may do.
@@ -159,11 +162,28 @@ pub(crate) struct TokenArgs {
 pub(crate) struct SetArgs {
     name: String,
     /// What they may do
-    #[arg(long, value_enum, required_unless_present = "expires")]
+    #[arg(long, value_enum, required_unless_present_any = ["expires", "cascade"])]
     role: Option<Role>,
     /// When the access ends: 90d, 2027-12-31 or never
     #[arg(long, value_name = "TIME", value_parser = parse::lifetime)]
     expires: Option<Duration>,
+    #[command(flatten)]
+    write: WithdrawFlags,
+}
+
+/// A name, and the flags of a change that takes a right away.
+#[derive(Debug, Args)]
+pub(crate) struct WithdrawArgs {
+    name: String,
+    #[command(flatten)]
+    write: WithdrawFlags,
+}
+
+#[derive(Debug, Args)]
+struct WithdrawFlags {
+    /// Also end their sessions, and the tokens, invitations and join tokens that they have made
+    #[arg(long)]
+    cascade: bool,
     #[command(flatten)]
     write: WriteFlags,
 }
@@ -196,18 +216,21 @@ pub(crate) async fn run(command: UserCommand, console: &Console) -> Result<Exit,
             let request = CreateConsoleLinkRequest { user: name, is_invitation: true, role, options: None };
             link(console, "user-invite", request, &write).await
         }
-        UserCommand::Set(SetArgs { name, role, expires, write }) => {
-            change(console, "user-set", request(&name, role, expires, &write), "changed", &write).await
+        UserCommand::Set(SetArgs { name, role, expires, write: WithdrawFlags { cascade, write } }) => {
+            let options = Some(WriteOptions { cascade, ..write.options(false) });
+            let request = PutAdministratorRequest { options, ..request(&name, role, expires, &write) };
+            change(console, "user-set", request, "changed", &write).await
         }
-        UserCommand::Disable(NamedArgs { name, write }) => {
-            let request = PutAdministratorRequest { disabled: Some(true), ..request(&name, None, None, &write) };
+        UserCommand::Disable(WithdrawArgs { name, write: WithdrawFlags { cascade, write } }) => {
+            let options = Some(WriteOptions { cascade, ..write.options(false) });
+            let request = PutAdministratorRequest { name, disabled: Some(true), options, ..Default::default() };
             change(console, "user-disable", request, "disabled", &write).await
         }
         UserCommand::Enable(NamedArgs { name, write }) => {
             let request = PutAdministratorRequest { disabled: Some(false), ..request(&name, None, None, &write) };
             change(console, "user-enable", request, "enabled", &write).await
         }
-        UserCommand::Remove(NamedArgs { name, write }) => remove(console, &name, &write).await,
+        UserCommand::Remove(WithdrawArgs { name, write }) => remove(console, &name, &write).await,
     }
 }
 
@@ -221,7 +244,7 @@ pub(crate) async fn run_token(command: TokenCommand, console: &Console) -> Resul
     let TokenArgs { name, role, certificate, expires, out, write } = match command {
         TokenCommand::Create(args) => args,
         TokenCommand::List => return list(console, &tokens().await?),
-        TokenCommand::Remove(NamedArgs { name, write }) => {
+        TokenCommand::Remove(WithdrawArgs { name, write }) => {
             Noun { name: "token", list: "api-token list", ..USER }.find(
                 tokens().await?.administrators,
                 &name,
@@ -372,6 +395,9 @@ async fn change(
     trial.options.get_or_insert_default().dry_run = true;
     // A refusal is reported by the change itself.
     if let Ok(tried) = client.write(rpc::PutAdministrator, &trial).await {
+        if request.options.as_ref().is_some_and(|options| options.cascade) {
+            check_node_ends_access(tried.written.as_ref(), "--cascade")?;
+        }
         confirm_no_admin(console, tried.written.as_ref(), &request.name, write)?;
     }
     match client.write(rpc::PutAdministrator, &request).await {
@@ -381,6 +407,18 @@ async fn change(
         }
         Err(failure) => Err(with_suggestion(&mut client, failure, &request.name).await),
     }
+}
+
+/// An older node would ignore the `flag`, and report a success.
+fn check_node_ends_access(tried: Option<&WriteReply>, flag: &str) -> Result<(), Failure> {
+    if tried.into_iter().flat_map(advice::of_change).any(|warning| advice::is(&warning, WarningKind::AccessEnded)) {
+        return Ok(());
+    }
+    Err(Failure::usage(
+        format!("the node does not know {flag}, so nothing was changed"),
+        "it has a version before 0.5.0",
+        "upgrade it, or name an upgraded node: --endpoint HOST:PORT",
+    ))
 }
 
 /// Asks before a change that leaves no administrator who could undo it.
@@ -396,12 +434,17 @@ fn confirm_no_admin(
     }
 }
 
-async fn remove(console: &Console, name: &str, write: &WriteFlags) -> Result<Exit, Failure> {
+async fn remove(console: &Console, name: &str, flags: &WithdrawFlags) -> Result<Exit, Failure> {
+    let WithdrawFlags { cascade, write } = flags;
     let mut client = console.client().await?;
-    let request = NameRequest { name: name.to_owned(), options: Some(write.options(false)) };
+    let options = Some(WriteOptions { cascade: *cascade, ..write.options(false) });
+    let request = NameRequest { name: name.to_owned(), options };
     let mut trial = request.clone();
     trial.options.get_or_insert_default().dry_run = true;
     if let Ok(tried) = client.write(rpc::DeleteAdministrator, &trial).await {
+        if *cascade {
+            check_node_ends_access(Some(&tried), "--cascade")?;
+        }
         confirm_no_admin(console, Some(&tried), name, write)?;
     }
     match client.write(rpc::DeleteAdministrator, &request).await {

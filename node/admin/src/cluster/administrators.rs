@@ -12,6 +12,7 @@ use posthouse_runtime::clock::{now_ms, rfc3339};
 use time::OffsetDateTime;
 use tonic::Status;
 
+use super::derived_access;
 use super::join::authority;
 use crate::context::Context;
 use crate::problem::{internal, not_found, reject};
@@ -97,18 +98,45 @@ pub(crate) async fn put(
     if request.new_token {
         reply.token = format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(random::<32>()));
         administrator.token_sha256 = sha256_hex(reply.token.as_bytes());
+        // The new secret stems from the caller. A token that renews itself still stems from its maker.
+        if administrator.is_script() && actor.who != administrator.name {
+            administrator.created_by.clone_from(&actor.who);
+        }
     }
     if let Some(facts) = &view.state.facts {
         (reply.cluster, reply.ca_pem) = (facts.name.clone(), facts.ca_pem.clone());
     }
     reply.endpoints = view.state.members.values().map(|found| found.value.rpc_address.clone()).collect();
     reply.role = administrator.role_name().to_owned();
+    let loses_a_right = found.is_some_and(|found| is_less(&administrator, &found.value));
     let change = Change::PutAdministrator { create: request.create, administrator };
     // The whole person is stored, so a password that was changed meanwhile would come back.
     let mut options = request.options.unwrap_or_default();
     options.if_revision = options.if_revision.or_else(|| found.map(|found| found.revision));
-    reply.written = Some(write(context, actor, Some(options), change, vec![]).await?);
+    reply.written = Some(if loses_a_right || options.cascade {
+        derived_access::withdraw(context, actor, options, &request.name, Some(change)).await?
+    } else {
+        write(context, actor, Some(options), change, vec![]).await?
+    });
     Ok(reply)
+}
+
+/// Whether `new` has a lower role than `old`, an earlier end, or was disabled.
+fn is_less(new: &Administrator, old: &Administrator) -> bool {
+    let end_ms = |one: &Administrator| one.expires_at_ms.unwrap_or(i64::MAX);
+    new.role < old.role || end_ms(new) < end_ms(old) || new.disabled && !old.disabled
+}
+
+pub(crate) async fn delete(
+    context: &Context,
+    actor: &Actor,
+    request: v1::NameRequest,
+) -> Result<v1::WriteReply, Status> {
+    let (name, options, view) = (request.name, request.options.unwrap_or_default(), context.view());
+    let was_removed_earlier =
+        options.cascade && !view.state.administrators.contains_key(&name) && derived_access::exists(&view.state, &name);
+    let change = if was_removed_earlier { None } else { Some(Change::DeleteAdministrator { name: name.clone() }) };
+    derived_access::withdraw(context, actor, options, &name, change).await
 }
 
 pub(crate) fn list(context: &Context) -> v1::ListAdministratorsReply {

@@ -136,7 +136,7 @@ async fn change_atomically(
         change: command.change,
         if_revision: command.if_revision.filter(|revision| *revision <= view.revision),
     });
-    let options = v1::WriteOptions { reason, accept_risk, dry_run, if_revision: None };
+    let options = v1::WriteOptions { reason, accept_risk, dry_run, ..Default::default() };
     let mut reply = write(context, actor, Some(options), Change::Atomic { changes: changes.collect() }, vec![]).await?;
     let own = advice::of_change(&reply);
     advice::set(&mut reply, warnings.into_iter().chain(own));

@@ -106,8 +106,7 @@ calls! { |context, actor, head, request|
     // Administrators.
     ListAdministrators: View => Ok(administrators::list(context)),
     PutAdministrator: Administer => administrators::put(context, actor, request).await,
-    DeleteAdministrator: Administer =>
-        write_by_name(context, actor, request, |name| Change::DeleteAdministrator { name }).await,
+    DeleteAdministrator: Administer => administrators::delete(context, actor, request).await,
     CreateConsoleLink: View => links::create(context, actor, is_local(head), request).await,
 
     // Receive connectors and their ranges.

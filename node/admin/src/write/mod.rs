@@ -1,7 +1,7 @@
 //! Proposes changes to the cluster. A dry run applies the change to a copy of the state. A change is repeated if its
 //! object changed between read and write.
 
-mod browser_guard;
+pub(crate) mod browser_guard;
 pub(crate) mod catch_up;
 pub(crate) mod differences;
 pub(crate) mod public_suffix;

@@ -1,14 +1,16 @@
 //! Changes of people and API tokens. The history does not keep their past, so an undo is the opposite change.
 
+use http::StatusCode;
 use maud::html;
-use posthouse_client::parse;
 use posthouse_client::words::Tone;
+use posthouse_client::{advice, parse};
+use posthouse_policy::advice::WarningKind;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use super::call::{Call, Outcome};
 use super::cluster::is_first;
-use super::plan::{Form, Plan, Sequel, Undo, removal};
+use super::plan::{Form, Plan, Sequel, Undo, removal, write_options};
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
@@ -79,12 +81,12 @@ pub(super) async fn user(visit: &Visit) -> Result<Plan, Failure> {
     );
     let undo = Undo::Opposite(url("/change/user", &[("name", &name), ("verb", opposite)]));
     let checks = html! {
-        @if disables { (check(Tone::Warning, "Their sign-ins end at once, on every node.")) }
+        @if disables { (check(Tone::Warning, &format!("{name} is refused at once, on every node."))) }
         @if disables && name == visit.visitor.user { (check(Tone::Bad, "This is you. Only another admin can enable you again.")) }
     };
     let back = list_of(&person(visit).await?);
     let call = put(v1::PutAdministratorRequest { name, disabled: Some(disables), ..Default::default() });
-    Ok(Plan { checks, undo, ..Plan::new(title, done, command, call, back) })
+    with_derived_access(visit, Plan { checks, undo, ..Plan::new(title, done, command, call, back) }).await
 }
 
 pub(super) async fn role_form(visit: &Visit) -> Result<Form, Failure> {
@@ -108,7 +110,7 @@ pub(super) async fn role(visit: &Visit) -> Result<Plan, Failure> {
         @if name == visit.visitor.user { (check(Tone::Bad, "This is you. Only another admin can give the role back.")) }
     };
     let call = put(v1::PutAdministratorRequest { name, role, ..Default::default() });
-    Ok(Plan { checks, undo, ..Plan::new(title, done, command, call, list_of(&person)) })
+    with_derived_access(visit, Plan { checks, undo, ..Plan::new(title, done, command, call, list_of(&person)) }).await
 }
 
 pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {
@@ -118,11 +120,52 @@ pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {
         false if person.has_oidc => {
             "The OpenID provider can admit this person again. To prevent that, disable the person instead."
         }
-        false => "Its sign-ins, password, certificate and token end at once.",
+        false if person.has_token => "The token ends at once.",
+        false => "The person's own password and certificate end at once.",
+    };
+    let plan = removal(visit, "user", list_of(&person), effect, rpc::DeleteAdministrator)?;
+    with_derived_access(visit, Plan { undo: Undo::Impossible("This cannot be undone."), ..plan }).await
+}
+
+/// Offers to end what stems from the person, or with the field `cascade` makes that a part of the plan.
+async fn with_derived_access(visit: &Visit, plan: Plan) -> Result<Plan, Failure> {
+    let options = v1::WriteOptions { dry_run: true, ..write_options(visit)? };
+    let is_cascade = options.cascade;
+    let Ok(Outcome::Written(tried, _)) = plan.call.clone().make(visit, options).await else {
+        // The step itself shows the refusal.
+        return Ok(plan);
+    };
+    let warnings = advice::of_change(&tried);
+    let other_review = |cascade| visit.here(&[("cascade", cascade), ("step", "review"), ("reviewed_plan", "")]);
+
+    if !is_cascade {
+        let details = html! {
+            @if warnings.iter().any(|warning| advice::is(warning, WarningKind::AccessStays)) {
+                div.row { a.button href=(other_review("true")) { "End these too" } span.muted.small { "Scripts that use these tokens stop." } }
+            }
+        };
+        return Ok(Plan { details, expected: Some(WarningKind::AccessStays), ..plan });
+    }
+
+    // Sessions come and go, and no script needs them.
+    let derived = warnings.iter().filter(|one| advice::is(one, WarningKind::DerivedAccess));
+    let objects: Vec<&str> =
+        derived.map(|one| one.object.as_str()).filter(|path| !path.starts_with("session/")).collect();
+    let reviewed: Vec<&str> = visit.params.text("reviewed_plan").split(' ').collect();
+    if visit.params.text("step") == "apply" && objects.iter().any(|object| !reviewed.contains(object)) {
+        let cause = "a token or invitation was made since; nothing was changed, so review it again";
+        return Err(Failure::new(StatusCode::CONFLICT, "the change differs from its review", cause));
+    }
+    let details = html! {
+        div.row { a.button href=(other_review("")) { "Let these keep working" } }
+        input type="hidden" name="reviewed_plan" value=(objects.join(" "));
     };
     Ok(Plan {
-        undo: Undo::Impossible("This cannot be undone."),
-        ..removal(visit, "user", list_of(&person), effect, rpc::DeleteAdministrator)?
+        title: format!("{}, and end what they made", plan.title),
+        command: plan.command.switch("cascade", true),
+        details,
+        undo: Undo::Impossible("Tokens and invitations cannot be restored."),
+        ..plan
     })
 }
 

@@ -70,7 +70,7 @@ pub(super) struct Plan {
     pub(super) sequel: Sequel,
     /// Its dry run asks another server, which a GET must not cause.
     pub(super) connects: bool,
-    /// A warning that follows from the change's own first step, and is not shown.
+    /// A warning that is not shown: it follows from the change's own first step, or `details` stands for it.
     pub(super) expected: Option<WarningKind>,
 }
 
@@ -150,6 +150,7 @@ pub(super) fn write_options(visit: &Visit) -> Result<WriteOptions, Failure> {
         reason: visit.params.or("reason", visit.params.text("ticket")).to_owned(),
         if_revision: visit.params.parsed("if_revision")?,
         dry_run: false,
+        cascade: visit.params.text("cascade") == "true",
         // A link cannot tick the box.
         accept_risk: visit.is_post && !visit.params.text("accept_risk").is_empty(),
     })

@@ -164,6 +164,10 @@ kinds! {
 
     GuardOverridden = Notice "guard_overridden" "";
     NoAdmin = Notice "no_admin" "";
+    /// A token, invitation or session that stems from a person who loses a right.
+    DerivedAccess = Notice "derived_access" "";
+    AccessStays = Notice "access_stays" "";
+    AccessEnded = Notice "access_ended" "";
     ListedAlready = Notice "listed_already" "";
     /// Any other remark, also of a kind that a later version has.
     #[serde(other)]
