@@ -101,6 +101,7 @@ pub(crate) struct AddArgs {
 #[command(before_help = "Examples:
   posthousectl user invite first.last@corp.example --role helpdesk
   posthousectl user invite anna   # she has forgotten her password
+  posthousectl user invite anna --end-password   # her password has leaked
 
 The link works once, within 24 hours. The new password ends the person's other sign-ins.")]
 pub(crate) struct InviteArgs {
@@ -108,6 +109,9 @@ pub(crate) struct InviteArgs {
     /// What they may do; needed for a new person
     #[arg(long, value_enum)]
     role: Option<Role>,
+    /// End their present password and their sessions now, and not when the link is used
+    #[arg(long)]
+    end_password: bool,
     #[command(flatten)]
     write: WriteFlags,
 }
@@ -211,9 +215,10 @@ pub(crate) async fn run(command: UserCommand, console: &Console) -> Result<Exit,
                 PutAdministratorRequest { new_certificate: true, ..request(&name, Some(role), expires, &write) };
             create(console, "user-add", request, out, &write).await
         }
-        UserCommand::Invite(InviteArgs { name, role, write }) => {
+        UserCommand::Invite(InviteArgs { name, role, end_password: ends_password, write }) => {
             let role = role.as_ref().map(parse::word).unwrap_or_default();
-            let request = CreateConsoleLinkRequest { user: name, is_invitation: true, role, options: None };
+            let request =
+                CreateConsoleLinkRequest { user: name, is_invitation: true, role, ends_password, options: None };
             link(console, "user-invite", request, &write).await
         }
         UserCommand::Set(SetArgs { name, role, expires, write: WithdrawFlags { cascade, write } }) => {
@@ -280,6 +285,11 @@ async fn link(
         && (console.global.context.is_none() && console.global.endpoint.is_empty())
         && Path::new(NODE_SOCKET).exists();
     let mut client = if is_local { console.local_client(NODE_SOCKET)? } else { console.client().await? };
+    if request.ends_password {
+        let mut trial = request.clone();
+        trial.options.get_or_insert_default().dry_run = true;
+        check_node_ends_access(client.write(rpc::CreateConsoleLink, &trial).await?.written.as_ref(), "--end-password")?;
+    }
     let reply = client.write(rpc::CreateConsoleLink, &request).await?;
     let mut deed = Deed::new(schema, USER.name, &reply.user, "given a link");
     deed.extra.extend([("url".to_owned(), json!(reply.url)), ("expires_at".to_owned(), json!(reply.expires_at))]);

@@ -12,7 +12,7 @@ use posthouse_runtime::clock::{now_ms, rfc3339};
 use time::OffsetDateTime;
 use tonic::Status;
 
-use super::derived_access;
+use super::derived_access::{self, Sessions};
 use super::join::authority;
 use crate::context::Context;
 use crate::problem::{internal, not_found, reject};
@@ -114,7 +114,7 @@ pub(crate) async fn put(
     let mut options = request.options.unwrap_or_default();
     options.if_revision = options.if_revision.or_else(|| found.map(|found| found.revision));
     reply.written = Some(if loses_a_right || options.cascade {
-        derived_access::withdraw(context, actor, options, &request.name, Some(change)).await?
+        derived_access::withdraw(context, actor, options, &request.name, Some(change), Sessions::AsChanged).await?
     } else {
         write(context, actor, Some(options), change, vec![]).await?
     });
@@ -136,7 +136,7 @@ pub(crate) async fn delete(
     let was_removed_earlier =
         options.cascade && !view.state.administrators.contains_key(&name) && derived_access::exists(&view.state, &name);
     let change = if was_removed_earlier { None } else { Some(Change::DeleteAdministrator { name: name.clone() }) };
-    derived_access::withdraw(context, actor, options, &name, change).await
+    derived_access::withdraw(context, actor, options, &name, change, Sessions::AsChanged).await
 }
 
 pub(crate) fn list(context: &Context) -> v1::ListAdministratorsReply {

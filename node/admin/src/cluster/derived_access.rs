@@ -27,6 +27,14 @@ struct Derived {
     ending: Change,
 }
 
+/// What becomes of the person's sessions without `cascade`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sessions {
+    /// The change itself decides.
+    AsChanged,
+    End,
+}
+
 /// Makes a `change` that takes a right from the administrator `name`. `None`: the administrator was removed earlier.
 pub(crate) async fn withdraw(
     context: &Context,
@@ -34,6 +42,7 @@ pub(crate) async fn withdraw(
     options: v1::WriteOptions,
     name: &str,
     change: Option<Change>,
+    sessions: Sessions,
 ) -> Result<v1::WriteReply, Status> {
     let view = context.view();
     let makers = makers(&view.state, name);
@@ -41,8 +50,13 @@ pub(crate) async fn withdraw(
 
     let trial = Arc::new(Trial::new(Arc::clone(&view)));
     let trying = Actor { trial: Some(Arc::clone(&trial)), ..actor.clone() };
-    let ended = if options.cascade { derived.as_slice() } else { &[] };
-    let tried = end_and_change(context, &trying, &options, ended, change.clone()).await?;
+    let ends = |one: &&Derived| options.cascade || sessions == Sessions::End && one.noun == "session";
+    let ended: &Vec<&Derived> = &derived.iter().filter(ends).collect();
+    let tried = match end_and_change(context, &trying, &options, ended, change.clone()).await {
+        // This node may be behind, and nothing else is at stake, so the leader decides.
+        Err(_) if ended.is_empty() && !options.dry_run => v1::WriteReply::default(),
+        tried => tried?,
+    };
     let after = trial.view();
     if options.cascade {
         keep_an_admin(&view.state, &after.state, now_ms())?;
@@ -53,10 +67,12 @@ pub(crate) async fn withdraw(
     } else {
         end_and_change(context, actor, &options, ended, change).await?
     };
-    if options.cascade && !options.dry_run {
+    if !options.dry_run {
         // Until the change, the person could make more.
-        let late = find(&context.view().state, &makers);
-        reply.revision = end_and_change(context, actor, &options, &late, None).await?.revision.max(reply.revision);
+        let mut late = find(&context.view().state, &makers);
+        late.retain(|one| ends(&one));
+        let written = end_and_change(context, actor, &options, &Vec::from_iter(&late), None).await?;
+        reply.revision = reply.revision.max(written.revision);
         derived.extend(late);
     }
 
@@ -76,7 +92,7 @@ async fn end_and_change(
     context: &Context,
     actor: &Actor,
     options: &v1::WriteOptions,
-    ended: &[Derived],
+    ended: &[&Derived],
     change: Option<Change>,
 ) -> Result<v1::WriteReply, Status> {
     let mut reply = v1::WriteReply::default();

@@ -2,16 +2,19 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use posthouse_client::advice;
 use posthouse_core::pki::{random, sha256_hex};
 use posthouse_core::raft::ProposeError;
-use posthouse_policy::advice::command;
-use posthouse_policy::state::{Change, Feature, NewSignIn, SignIn, SignInKind};
+use posthouse_policy::advice::{Warning, WarningKind, command};
+use posthouse_policy::secret::HashedPassword;
+use posthouse_policy::state::{Administrator, Change, Feature, NewSignIn, SignIn, SignInKind};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
 
 use crate::cluster::administrators;
+use crate::cluster::derived_access::{self, Sessions};
 use crate::context::Context;
 use crate::problem::{invalid, not_committed, not_found, reject};
 use crate::rights::{Actor, Right};
@@ -40,7 +43,7 @@ pub(crate) async fn create(
     is_local: bool,
     request: v1::CreateConsoleLinkRequest,
 ) -> Result<v1::CreateConsoleLinkReply, Status> {
-    let v1::CreateConsoleLinkRequest { user, is_invitation, role, options } = request;
+    let v1::CreateConsoleLinkRequest { user, is_invitation, role, options, ends_password } = request;
     let refuse = |cause: &str, fix: &str| invalid("PH-AUTH-007", "no link can be made", cause, fix);
     let (view, user) = (context.view(), if user.is_empty() { actor.who.clone() } else { user });
     // The sign-in ignores case, so another spelling must not make a second person.
@@ -105,6 +108,9 @@ pub(crate) async fn create(
         }
         Some(_) => {}
         None if is_invitation && !role.is_empty() => {
+            if ends_password {
+                return Err(not_found(code::USER_NOT_FOUND, "user", &user));
+            }
             let (name, own) = (user.clone(), Some(options.clone()));
             let person = v1::PutAdministratorRequest { name, create: true, role, options: own, ..Default::default() };
             let written = administrators::put(context, actor, person).await?.written;
@@ -120,7 +126,10 @@ pub(crate) async fn create(
         if is_invitation { (SignInKind::Invitation, "invitation") } else { (SignInKind::Link, "sign-in") };
     let (secret, new) = new_sign_in(kind, &user, &actor.from);
     let expires_at = rfc3339(new.sign_in.expires_at_ms);
-    let written = write(context, actor, Some(options), Change::PutSignIn(new), vec![]).await?;
+    let mut written = write(context, actor, Some(options.clone()), Change::PutSignIn(new), vec![]).await?;
+    if is_invitation && ends_password {
+        written = end_password(context, actor, &user, written, options).await?;
+    }
     if written.dry_run {
         return Ok(v1::CreateConsoleLinkReply { written: Some(written), user, ..Default::default() });
     }
@@ -128,4 +137,28 @@ pub(crate) async fn create(
     // Browsers do not send a fragment, so no log has the secret and a link scanner does not use it up.
     let url = format!("{}/{page}#{secret}", base.trim_end_matches('/'));
     Ok(v1::CreateConsoleLinkReply { written: Some(written), url, user, expires_at })
+}
+
+/// Ends a password that has leaked, and the sessions that it may have opened. The reply also names what an intruder may
+/// have made. `invited` is the reply to the invitation, which comes first because a browser may be refused it.
+async fn end_password(
+    context: &Context,
+    actor: &Actor,
+    user: &str,
+    invited: v1::WriteReply,
+    options: v1::WriteOptions,
+) -> Result<v1::WriteReply, Status> {
+    let view = context.view();
+    let found = view.state.administrators.get(user).ok_or_else(|| not_found(code::USER_NOT_FOUND, "user", user))?;
+    let administrator = Administrator { password_phc: HashedPassword::default(), ..found.value.clone() };
+    let change = Change::PutAdministrator { create: false, administrator };
+    let options = v1::WriteOptions { if_revision: Some(found.revision), cascade: false, ..options };
+    let mut reply = derived_access::withdraw(context, actor, options, user, Some(change), Sessions::End).await?;
+
+    let fate = if reply.dry_run { "would end" } else { "has ended" };
+    let ended =
+        Warning::new(WarningKind::AccessEnded, format!("the old password of {user} {fate}")).about("user", user);
+    let warnings = [advice::warning_out(&ended)].into_iter().chain(advice::of_change(&reply));
+    advice::set(&mut reply, warnings);
+    Ok(v1::WriteReply { changed: true, revision: reply.revision.max(invited.revision), ..reply })
 }

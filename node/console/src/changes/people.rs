@@ -1,7 +1,7 @@
 //! Changes of people and API tokens. The history does not keep their past, so an undo is the opposite change.
 
 use http::StatusCode;
-use maud::html;
+use maud::{Markup, html};
 use posthouse_client::words::Tone;
 use posthouse_client::{advice, parse};
 use posthouse_policy::advice::WarningKind;
@@ -54,9 +54,22 @@ pub(super) async fn invite_form(visit: &Visit) -> Result<Form, Failure> {
 
 pub(super) async fn invite(visit: &Visit) -> Result<Plan, Failure> {
     let (user, role) = (visit.params.needed("name")?, visit.params.owned("role"));
-    let command = Command::new("user invite").argument(&user).option("role", &role);
+    let ends_password = visit.params.text("end_password") == "true";
+    let command =
+        Command::new("user invite").argument(&user).option("role", &role).switch("end-password", ends_password);
+    let mut details = Markup::default();
     let (title, undo) = match person(visit).await {
-        Ok(_) => (format!("Invite {user} again"), Undo::Impossible("The old password works until the link is used.")),
+        Ok(_) if ends_password => {
+            (format!("End the password of {user}, and invite them again"), Undo::Impossible("This cannot be undone."))
+        }
+        Ok(person) => {
+            if person.has_password {
+                let at_once = visit.here(&[("end_password", "true"), ("step", "review")]);
+                details =
+                    html! { div.row { a.button href=(at_once) { "It has leaked: end the old password at once" } } };
+            }
+            (format!("Invite {user} again"), Undo::Impossible("The old password works until the link is used."))
+        }
         Err(_) if role.is_empty() => {
             return Err(Failure::invalid("a new person needs a role", "choose it in the form"));
         }
@@ -66,8 +79,9 @@ pub(super) async fn invite(visit: &Visit) -> Result<Plan, Failure> {
         ),
     };
     let done = format!("{user} is invited");
-    let call = Call::Invite(v1::CreateConsoleLinkRequest { user, is_invitation: true, role, options: None });
-    Ok(Plan { undo, sequel: Sequel::Link, ..Plan::new(title, done, command, call, "/people") })
+    let call =
+        Call::Invite(v1::CreateConsoleLinkRequest { user, is_invitation: true, role, ends_password, options: None });
+    Ok(Plan { undo, details, sequel: Sequel::Link, ..Plan::new(title, done, command, call, "/people") })
 }
 
 pub(super) async fn user(visit: &Visit) -> Result<Plan, Failure> {

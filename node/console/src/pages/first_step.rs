@@ -89,6 +89,6 @@ async fn checked_person(visit: &Visit) -> Result<Option<(String, String)>, Failu
 async fn invite(visit: &Visit, user: String, dry_run: bool) -> Result<v1::CreateConsoleLinkReply, Failure> {
     let options = Some(v1::WriteOptions { dry_run, ..Default::default() });
     let role = Role::Admin.as_str().to_owned();
-    let request = v1::CreateConsoleLinkRequest { user, is_invitation: true, role, options };
+    let request = v1::CreateConsoleLinkRequest { user, is_invitation: true, role, options, ends_password: false };
     visit.send(rpc::CreateConsoleLink, &request).await
 }

@@ -71,11 +71,15 @@ fn row(visit: &Visit, person: &v1::Administrator, [first, second]: [Cell; 2]) ->
     let (label, verb) =
         if person.state() == AccessState::Disabled { ("Enable", "enable") } else { ("Disable", "disable") };
     let switched = [("name", person.name.as_str()), ("verb", verb)];
-    let buttons = [
+    let invited = [("name", person.name.as_str()), ("step", "review")];
+    let mut buttons = vec![
         begin("Change role", "/change/role", &switched[..1]),
         begin(label, "/change/user", &switched),
         begin("Remove", "/change/remove-user", &switched[..1]),
     ];
+    if person.has_password && person.state() == AccessState::Active {
+        buttons.insert(1, begin("New password", "/change/invite", &invited));
+    }
     vec![
         Cell::text(&person.name),
         Cell::text(&person.role).noted(&person.certificate),
