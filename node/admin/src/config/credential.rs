@@ -179,6 +179,8 @@ async fn prepare(context: &Context, actor: &Actor, request: &v1::PutCredentialRe
             let secret = hash(request, found.as_ref(), password, now_ms).await?;
             match request.rotate {
                 false => Secrets::Set(secret, stored_hash(request, found.as_ref()).await),
+                // A leak does not wait for the end of an earlier rotation.
+                true if request.keep_old_secs == Some(0) => Secrets::Set(secret, None),
                 true => Secrets::Rotate(secret, kept_until(request.keep_old_secs, now_ms)),
             }
         }

@@ -125,18 +125,42 @@ pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {
 }
 
 pub(super) async fn rotate(visit: &Visit) -> Result<Plan, Failure> {
-    let user = visit.params.needed("user")?;
-    let call = put(
-        &user,
-        v1::Credential::default(),
-        v1::PutCredentialRequest { rotate: true, generate: true, ..Default::default() },
-    );
-    let command = Command::new("credential rotate").argument(&user).switch("generate", true);
-    let (title, done) = (format!("Make a new password for {user}"), format!("{user} has a new password"));
-    let checks =
-        check(Tone::Warning, "The old password works for 7 more days. Type the new one into the device before then.");
+    let login = visit.login(&visit.params.needed("user")?).await?;
+    let user = login.user;
+    let command = Command::new("credential rotate").argument(&user);
     let undo = Undo::Impossible("This cannot be undone.");
-    Ok(Plan { checks, undo, sequel: Sequel::Card(user), ..Plan::new(title, done, command, call, "/logins") })
+    if visit.params.text("finish") == "true" {
+        let request = v1::PutCredentialRequest { finish_rotation: true, ..Default::default() };
+        let call = put(&user, v1::Credential::default(), request);
+        let (title, done) = (format!("End the old password of {user}"), format!("{user} has only its newest password"));
+        let checks = check(Tone::Warning, "Devices with the old password are refused from their next message on.");
+        return Ok(Plan { checks, undo, ..Plan::new(title, done, command.switch("finish", true), call, "/logins") });
+    }
+
+    let ends_at_once = visit.params.text("keep_old") == "0";
+    let keep_old_secs = ends_at_once.then_some(0);
+    let request = v1::PutCredentialRequest { rotate: true, generate: true, keep_old_secs, ..Default::default() };
+    let call = put(&user, v1::Credential::default(), request);
+    let command = command.switch("generate", true).option("keep-old", if ends_at_once { "0" } else { "" });
+    let (effect, label, other_choice) = match login.secrets.len() {
+        _ if !ends_at_once => (
+            "The old password works for 7 more days. Type the new one into the device before then.",
+            "It has leaked: end the old password at once",
+            "0",
+        ),
+        2.. => ("Both old passwords end at once. Devices are refused until they have the new password.", "", ""),
+        _ => (
+            "The old password ends at once. Devices are refused until they have the new password.",
+            "Keep it for 7 days",
+            "",
+        ),
+    };
+    let details = html! {
+        @if !label.is_empty() { div.row { a.button href=(visit.here(&[("keep_old", other_choice)])) { (label) } } }
+    };
+    let (title, done) = (format!("Make a new password for {user}"), format!("{user} has a new password"));
+    let plan = Plan::new(title, done, command, call, "/logins");
+    Ok(Plan { checks: check(Tone::Warning, effect), details, undo, sequel: Sequel::Card(user), ..plan })
 }
 
 pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {
