@@ -1,6 +1,5 @@
 //! When certificates end: those for devices, the identities of nodes, fronts and administrators, and the cluster's CA.
-//! The same for the OAuth2 secrets of routes. `status` lists them and warns in time, with the command that helps;
-//! metrics have them too.
+//! The same for the OAuth2 secrets of routes and for API tokens. `status` warns in time, with the command that helps.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +20,8 @@ const DAY_MS: i64 = 24 * 3600 * 1000;
 const WARNING_DAYS: i64 = 30;
 /// The same for the CA: with a new one, each device that verifies certificates needs a change.
 const CA_WARNING_DAYS: i64 = 365;
+/// A token may have been meant to expire, so its warning ends after so many days.
+const EXPIRED_TOKEN_DAYS: i64 = 7;
 
 /// The latest end of each identity that belongs to the cluster.
 fn of_cluster(identities: &SeenIdentities, state: &ClusterState) -> BTreeMap<(Kind, String), i64> {
@@ -56,6 +57,8 @@ enum Kind {
     Ca,
     /// The secret with which a route requests access tokens.
     Route,
+    /// The API token of a script.
+    Token,
 }
 
 /// A certificate with its end.
@@ -64,7 +67,7 @@ pub(crate) struct Ending {
     kind: Kind,
     name: String,
     at_ms: i64,
-    /// The start of a certificate for devices.
+    /// The start of a certificate for devices, or of a token.
     from_ms: Option<i64>,
 }
 
@@ -98,6 +101,17 @@ pub(crate) fn endings(view: &StateView, identities: &SeenIdentities) -> Vec<Endi
     endings.extend(identities.map(|((kind, name), at_ms)| Ending { kind, name, at_ms, from_ms: None }));
     endings.sort_by_key(|ending| ending.at_ms);
     endings
+}
+
+/// The warnings about API tokens. They are no certificates, so neither the list nor the metrics have them.
+pub(crate) fn token_warnings(state: &ClusterState, now_ms: i64) -> Vec<Warning> {
+    let tokens = state.administrators.values().map(|found| &found.value).filter(|one| one.is_script() && !one.disabled);
+    let endings = tokens.filter_map(|token| {
+        let (name, at_ms) = (token.name.clone(), token.expires_at_ms?);
+        Some(Ending { kind: Kind::Token, name, at_ms, from_ms: Some(token.created_at_ms) })
+    });
+    let recent = endings.filter(|ending| ending.at_ms > now_ms - EXPIRED_TOKEN_DAYS * DAY_MS);
+    recent.filter_map(|ending| ending.warning(now_ms)).collect()
 }
 
 /// Publishes the ends of all certificates as metrics.
@@ -136,6 +150,7 @@ impl Kind {
             Self::Admin => Some("admin"),
             Self::Ca => Some("ca"),
             Self::Route => Some("route"),
+            Self::Token => Some("token"),
         }
     }
 }
@@ -162,7 +177,11 @@ impl Ending {
             _ if left_ms < first_ms => format!("{what} expires in {left}"),
             _ => return None,
         };
-        let kind = if self.kind == Kind::Route { WarningKind::SecretExpires } else { WarningKind::CertificateExpires };
+        let kind = match self.kind {
+            Kind::Route => WarningKind::SecretExpires,
+            Kind::Token => WarningKind::TokenExpires,
+            _ => WarningKind::CertificateExpires,
+        };
         Some(Warning {
             remedies,
             ..Warning::new(kind, text).about(self.kind.role().unwrap_or("certificate"), &self.name)
@@ -209,6 +228,14 @@ impl Ending {
                 "nodes, fronts and administrators refuse each other",
                 vec![run(command!("posthousectl tls ca rotate"))],
             ),
+            Kind::Token => (
+                format!("API token {name}"),
+                "its script is refused",
+                vec![
+                    run(command!("posthousectl user set", name, "--expires 365d")),
+                    Remedy::run("if no script needs it", command!("posthousectl api-token remove", name)),
+                ],
+            ),
             Kind::Route => (
                 format!("the OAuth2 secret of route {name}"),
                 "the provider refuses it, and messages wait",
@@ -238,6 +265,24 @@ mod tests {
     /// The end of a certificate that begins at 0.
     const SERVER_END: i64 = 820 * DAY_MS;
     const CA_END: i64 = 7300 * DAY_MS;
+
+    #[test]
+    fn a_token_is_warned_of_until_a_week_after_its_end() {
+        let warnings = |life_days: i64, disabled, on_day: i64| {
+            let (name, token_sha256) = ("backup".to_owned(), "00".to_owned());
+            let expires_at_ms = Some(life_days * DAY_MS);
+            let value =
+                Administrator { name: name.clone(), token_sha256, expires_at_ms, disabled, ..Default::default() };
+            let administrators = Arc::new([(name, Versioned { revision: 1, value })].into());
+            let found = token_warnings(&ClusterState { administrators, ..Default::default() }, on_day * DAY_MS);
+            Vec::from_iter(found.iter().map(Warning::text)).concat()
+        };
+        assert_eq!(warnings(365, false, 340), "API token backup expires in 25 days");
+        assert_eq!(warnings(365, false, 363), "URGENT: API token backup expires in 48 hours");
+        assert_eq!(warnings(365, false, 366), "API token backup has expired: its script is refused");
+        let quiet = [(365, false, 330), (365, false, 373), (365, true, 363), (8, false, 1)];
+        assert_eq!(quiet.map(|(life, disabled, day)| warnings(life, disabled, day)), [""; 4]);
+    }
 
     /// A cluster with node n1, made at 0, with the certificate `default` of its CA and `smtp` of another.
     fn view() -> StateView {

@@ -128,6 +128,7 @@ pub(crate) async fn survey(
     warnings.extend(backup::warning(created_at_ms, backed_up_ms, now_ms()));
     let endings = expiry::endings(view, &context.identities);
     warnings.extend(expiry::warnings(&endings, now_ms()));
+    warnings.extend(expiry::token_warnings(&view.state, now_ms()));
     warnings.extend(view.state.missing_certificates());
     warnings.extend(view.state.unencrypted_logins());
     warnings.extend(address_names::status_warnings(&view.state));

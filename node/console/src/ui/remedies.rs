@@ -65,6 +65,7 @@ const BUTTONS: &[(&str, &str, &str, Takes)] = &[
     ("settings set", "Edit the settings", "/change/settings", Takes::Nothing),
     ("history list", "Open history", "/history", Takes::Nothing),
     ("user remove", "Open people", "/people", Takes::Nothing),
+    ("api-token", "Open API tokens", "/tokens", Takes::Nothing),
     ("user set", "Open people", "/people", Takes::Nothing),
 ];
 

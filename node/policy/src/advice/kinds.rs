@@ -149,6 +149,7 @@ kinds! {
     OwnAddressRelays = Warning "connector" "own_address";
     SharedAddress = Warning "shared_address" "";
     SecretExpires = Warning "route" "";
+    TokenExpires = Warning "token" "";
     NoDnssec = Warning "route" "no_dnssec";
     PolicyUnread = Warning "route" "mta_sts";
     NoTrustStore = Warning "route" "trust_store";
