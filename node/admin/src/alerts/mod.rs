@@ -12,7 +12,7 @@ use std::time::Duration;
 use posthouse_core::raft::ProposeError;
 use posthouse_policy::route::Alert;
 use posthouse_policy::setting::Record;
-use posthouse_policy::state::{Change, Feature, SecretName};
+use posthouse_policy::state::{Change, ClusterState, Feature, SecretName};
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
@@ -123,6 +123,25 @@ pub(super) async fn notify(context: &Context, key: &str, text: &str) {
             }
         })
         .collect();
+    futures_util::future::join_all(sends).await;
+}
+
+/// Sends a last notice to each receiver of `before` that would no longer get the notices of [`notify`].
+pub(super) async fn notify_silenced(context: &Context, before: &ClusterState, actor: &Actor) {
+    let view = context.view();
+    let is_silenced = |old: &&Alert| {
+        let new = view.state.alerts.get(&old.name).map(|found| &found.value);
+        !old.mail_risks_only && new.is_none_or(|new| new.mail_risks_only || new.sealed_url != old.sealed_url)
+    };
+    let sends = before.alerts.values().map(|found| &*found.value).filter(is_silenced).map(|alert| async move {
+        let Actor { who, from, .. } = actor;
+        let text = format!("{who} removed, redirected or narrowed alert {} in the console, from {from}", alert.name);
+        if let Err(error) =
+            send_promptly(context, alert, Event::plain("alert_changed", EventState::Notice, &text)).await
+        {
+            tracing::warn!(alert = %alert.name, %error, "an alert could not be sent");
+        }
+    });
     futures_util::future::join_all(sends).await;
 }
 
