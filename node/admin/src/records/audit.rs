@@ -20,6 +20,20 @@ use crate::rights::Actor;
 
 /// Of each field, so that a long field cannot hide another.
 const FIELD_BYTES_MAX: usize = 1000;
+const KINDS: [Kind; 2] = [Kind::AUDIT, Kind::SEARCH];
+/// The actions that only look, and the mark of a dry run.
+const SEARCHES: [&str; 9] = [
+    "audit",
+    "device list",
+    "message trace",
+    "queue list",
+    "queue quarantine list",
+    "queue show",
+    "report",
+    "session refused",
+    DRY_RUN,
+];
+const DRY_RUN: &str = " (dry run)";
 
 /// A call that is under way. It is recorded also if the caller goes away.
 pub(crate) struct Audit<'a> {
@@ -34,6 +48,7 @@ pub(crate) struct Audit<'a> {
 impl<'a> Audit<'a> {
     /// A search, or a look at one message.
     pub(crate) fn search(context: &'a Context, actor: &Actor, name: &str, request: &impl Serialize) -> Self {
+        debug_assert!(SEARCHES.contains(&name), "{name}");
         Self::begin(context, actor, name, Repeat::Search, serde_json::to_value(request).unwrap_or_default())
     }
 
@@ -53,7 +68,7 @@ impl<'a> Audit<'a> {
             who: actor.who.clone(),
             role: actor.right.role().to_owned(),
             from: posthouse_core::rpc::host_of(&actor.from).map_or_else(|| actor.from.clone(), |host| host.to_string()),
-            action: format!("{name}{}", if is_dry_run { " (dry run)" } else { "" }),
+            action: format!("{name}{}", if is_dry_run { DRY_RUN } else { "" }),
             filter: fields(&request).join(" "),
             since_ms: request["since_ms"].as_i64().or(ago).filter(|since_ms| *since_ms > 0),
             until_ms: request["until_ms"].as_i64(),
@@ -61,10 +76,11 @@ impl<'a> Audit<'a> {
             error: "the caller did not wait for the result".to_owned(),
         };
         let waits = repeat == Repeat::Never && !is_dry_run && !actor.is_member;
-        let repeat = match waits {
-            _ if is_set(&request["after"]) => Repeat::NextPage,
-            true => Repeat::Never,
-            false => Repeat::Search,
+        let repeat = match (waits, is_set(&request["after"])) {
+            (true, false) => Repeat::Never,
+            (true, true) => Repeat::NextPage,
+            (false, false) => Repeat::Search,
+            (false, true) => Repeat::NextOfSearch,
         };
         Self { context, action: Some(action).filter(|_| !actor.is_member), repeat, waits }
     }
@@ -177,12 +193,15 @@ pub(crate) async fn list(context: &Context, request: v1::ListActionsRequest) -> 
     let whole = period(request.since_ms, request.until_ms)?;
     let period = whole.start..page.until_ms().map_or(whole.end, |end| end.clamp(whole.start + 1, whole.end));
     let parts = [request.who, request.action, request.filter].map(|part| part.to_lowercase());
+    // An answer without searches has no gap where only searches were deleted.
+    let has_searches = SEARCHES.iter().any(|name| name.contains(&parts[1]));
     let is_wanted = move |one: &Action| {
         [&one.who, &one.action, &one.filter].iter().zip(&parts).all(|(text, part)| text.to_lowercase().contains(part))
     };
     let (mut reading, read) = (Reading::begin(context, false).await, period.clone());
-    let found = reading.read(move |store| read_actions(store, &read, page.to_read(), is_wanted)).await;
-    let v1::UsageScope { gaps, unreachable, .. } = reading.scope(&[Kind::AUDIT], &period);
+    let found = reading.read(move |store| read_actions(store, &KINDS, &read, page.to_read(), is_wanted)).await;
+    let v1::UsageScope { gaps, unreachable, .. } =
+        reading.scope(if has_searches { &KINDS } else { &KINDS[..1] }, &period);
     let actions = found.into_iter().map(|(node, found)| {
         let Action { at_ms, who, role, from, action, filter, since_ms, until_ms, count, error } = found;
         let [since, until] = [since_ms, until_ms].map(|at_ms| at_ms.map(rfc3339).unwrap_or_default());

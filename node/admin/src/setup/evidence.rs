@@ -35,7 +35,9 @@ impl Trail {
     pub(super) async fn read(context: &Context) -> Self {
         let is_wanted = |one: &Action| [ROUTE_TEST, ALERT_TEST, MESSAGE_TEST, BACKUP].contains(&one.action.as_str());
         let mut reading = Reading::begin(context, false).await;
-        let found = reading.read(move |store| read_actions(store, &(0..i64::MAX), ACTIONS_MAX, is_wanted)).await;
+        let found = reading
+            .read(move |store| read_actions(store, &[Kind::AUDIT], &(0..i64::MAX), ACTIONS_MAX, is_wanted))
+            .await;
         let unreachable = reading.scope(&[Kind::AUDIT], &(0..i64::MAX)).unreachable;
         Self { actions: found.into_iter().map(|(_, action)| action).collect(), unreachable }
     }

@@ -1,8 +1,10 @@
 //! The audit trail: who has signed in, searched, read or changed messages. Changes of the configuration are in the
 //! history of the cluster state instead.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use posthouse_storage::journal::{Entry, JournalError, JournalStore, Kind, time_key};
@@ -44,6 +46,8 @@ pub enum Repeat {
     Search,
     /// Its count is added.
     NextPage,
+    /// The same for a page of a search.
+    NextOfSearch,
     /// The same for a failed sign-in, so that strangers cannot fill the trail.
     Failure,
 }
@@ -51,36 +55,47 @@ pub enum Repeat {
 /// The actions that this node records. Clones share them.
 #[derive(Clone, Default)]
 pub struct AuditTrail {
-    waiting: Arc<Waiting<u64, Action, 10_000>>,
+    /// Sign-ins, exports, changes and refusals.
+    deeds: Arc<Part>,
+    /// They are kept apart, because a script can make any number of them.
+    searches: Arc<Part>,
+    /// The number of the next entry.
+    next: Arc<AtomicU64>,
+}
+
+#[derive(Default)]
+struct Part {
+    waiting: Waiting<u64, Action, 10_000>,
     /// The newest first, with their numbers.
-    recent: Arc<Mutex<VecDeque<(u64, Action)>>>,
+    recent: Mutex<VecDeque<(u64, Action)>>,
 }
 
 impl AuditTrail {
     /// Logs and keeps an action.
     pub fn record(&self, mut new: Action, repeat: Repeat) {
-        let mut recent = lock(&self.recent);
+        let part = if matches!(repeat, Repeat::Search | Repeat::NextOfSearch) { &self.searches } else { &self.deeds };
+        let mut recent = lock(&part.recent);
         let failures = recent.iter().filter(|(_, known)| {
             known.action == new.action && !known.error.is_empty() && known.at_ms.abs_diff(new.at_ms) < RECENT_MS
         });
         if repeat == Repeat::Failure && failures.count() >= FAILURES_MAX {
             (new.who, new.role, new.from) = Default::default();
         }
-        let next = recent.front().map_or(0, |(number, _)| number + 1);
         let (number, action) = match (recent.iter_mut().find(|(_, known)| known.is_like(&new)), repeat) {
             (Some((_, known)), Repeat::Search) if new.count <= known.count => return,
-            (Some(_), Repeat::NextPage) if new.count == 0 => return,
-            (Some(known), Repeat::NextPage | Repeat::Failure) => {
+            (Some(_), Repeat::NextPage | Repeat::NextOfSearch) if new.count == 0 => return,
+            (Some(known), Repeat::NextPage | Repeat::NextOfSearch | Repeat::Failure) => {
                 known.1.count += new.count;
                 known.clone()
             }
             _ => {
+                let next = self.next.fetch_add(1, Ordering::Relaxed);
                 recent.push_front((next, new.clone()));
                 recent.truncate(RECENT_MAX);
                 (next, new.clone())
             }
         };
-        self.waiting.change(number, |place| *place = action);
+        part.waiting.change(number, |place| *place = action);
         drop(recent);
         // Without the filter, because every role reads the log, and a filter may have a subject.
         tracing::info!(
@@ -93,16 +108,22 @@ impl AuditTrail {
         );
     }
 
-    /// Takes the actions as entries. Returns whether some were dropped.
-    pub(super) fn take(&self, entries: &mut Vec<Entry>) -> bool {
-        let (waiting, has_dropped) = self.waiting.take();
-        entries.extend(waiting.into_iter().map(|(number, action)| Entry {
-            kind: Kind::AUDIT,
-            key: [time_key(action.at_ms), number.to_be_bytes()].concat(),
-            at_ms: action.at_ms,
-            value: serde_json::to_vec(&action).unwrap_or_default(),
-        }));
-        has_dropped
+    /// Takes the actions as entries, the searches as the kind `of_searches`. Returns the kinds of which some were dropped.
+    pub(super) fn take(&self, of_searches: Kind, entries: &mut Vec<Entry>) -> Vec<Kind> {
+        let mut dropped = Vec::new();
+        for (part, kind) in [(&self.deeds, Kind::AUDIT), (&self.searches, of_searches)] {
+            let (waiting, has_dropped) = part.waiting.take();
+            entries.extend(waiting.into_iter().map(|(number, action)| Entry {
+                kind,
+                key: [time_key(action.at_ms), number.to_be_bytes()].concat(),
+                at_ms: action.at_ms,
+                value: serde_json::to_vec(&action).unwrap_or_default(),
+            }));
+            if has_dropped {
+                dropped.push(kind);
+            }
+        }
+        dropped
     }
 }
 
@@ -115,25 +136,31 @@ impl Action {
     }
 }
 
-/// The newest actions in a period that are wanted, each with its node. Blocking.
+/// The newest actions of these kinds in a period that are wanted, each with its node. Blocking.
 ///
 /// # Errors
 /// When the disk fails.
 pub fn read_actions(
     store: &JournalStore,
+    kinds: &[Kind],
     period: &Range<i64>,
     limit: usize,
     is_wanted: impl Fn(&Action) -> bool,
 ) -> Result<Vec<(String, Action)>, JournalError> {
     let mut found = Vec::new();
-    for row in store.scan(Kind::AUDIT, (&time_key(period.start), &time_key(period.end.saturating_sub(1))), true)? {
-        let row = row?;
-        if let Some(action) = serde_json::from_slice(row.value()).ok().filter(&is_wanted) {
-            found.push((store.replica(row.journal).map(|one| one.head.node.clone()).unwrap_or_default(), action));
-        }
-        if found.len() >= limit {
-            break;
+    for kind in kinds {
+        let end = found.len().saturating_add(limit);
+        for row in store.scan(*kind, (&time_key(period.start), &time_key(period.end.saturating_sub(1))), true)? {
+            let row = row?;
+            if let Some(action) = serde_json::from_slice(row.value()).ok().filter(&is_wanted) {
+                found.push((store.replica(row.journal).map(|one| one.head.node.clone()).unwrap_or_default(), action));
+            }
+            if found.len() >= end {
+                break;
+            }
         }
     }
+    found.sort_by_key(|(_, action)| Reverse(action.at_ms));
+    found.truncate(limit);
     Ok(found)
 }

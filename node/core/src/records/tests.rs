@@ -135,14 +135,35 @@ fn an_import_that_is_repeated_counts_once() {
 
 #[test]
 fn pages_and_reloads_share_an_entry_of_the_audit_trail() {
-    use Repeat::{Never, NextPage, Search};
+    use Repeat::{Never, NextOfSearch, Search};
     let ((store, _dir), trail) = (open(), AuditTrail::default());
     for (at_ms, count, repeat) in
-        [(1, 5, Search), (2, 5, Search), (3, 2, NextPage), (4, 8, Search), (5, 1, Never), (HOUR_MS, 0, Search)]
+        [(1, 5, Search), (2, 5, Search), (3, 2, NextOfSearch), (4, 8, Search), (5, 1, Never), (HOUR_MS, 0, Search)]
     {
         trail.record(Action { at_ms, count, ..Action::default() }, repeat);
-        write(&store, 1, |entries| trail.take(entries));
+        write(&store, 1, |entries| trail.take(Kind::SEARCH, entries));
     }
-    let found = read_actions(&store, &(0..i64::MAX), 10, |_| true).unwrap();
+    let found = read_actions(&store, &[Kind::AUDIT, Kind::SEARCH], &(0..i64::MAX), 10, |_| true).unwrap();
     assert_eq!(Vec::from_iter(found.iter().map(|(_, one)| one.count)), [0, 1, 8, 7]);
+}
+
+#[test]
+fn searches_are_entries_of_their_own_kind() {
+    let ((store, _dir), trail) = (open(), AuditTrail::default());
+    let action = |at_ms, name: &str| Action { at_ms, action: name.to_owned(), count: 1, ..Action::default() };
+    trail.record(action(1, "export"), Repeat::Never);
+    // More than can wait for the writer, and more than are remembered for repeats.
+    for at_ms in 2..10_100 {
+        trail.record(Action { filter: at_ms.to_string(), ..action(at_ms, "search") }, Repeat::Search);
+    }
+    trail.record(action(20_000, "export"), Repeat::NextPage);
+    trail.record(action(20_001, "delete"), Repeat::Never);
+    write(&store, 1, |entries| assert_eq!(trail.take(Kind::SEARCH, entries), [Kind::SEARCH]));
+
+    let found = |kinds: &[Kind]| {
+        let found = read_actions(&store, kinds, &(0..i64::MAX), 2, |_| true).unwrap();
+        Vec::from_iter(found.iter().map(|(_, one)| format!("{} {}", one.action, one.count)))
+    };
+    assert_eq!(found(&[Kind::AUDIT]), ["delete 1", "export 2"]);
+    assert_eq!(found(&[Kind::SEARCH, Kind::AUDIT]), ["delete 1", "search 1"]);
 }

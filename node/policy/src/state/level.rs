@@ -67,6 +67,8 @@ pub enum Feature {
     LossSearch,
     /// Nodes that join a rebuilt cluster get their labels back, and a witness joins drained.
     KeptLabels,
+    /// Searches are a kind of record of their own. Older nodes would neither show nor delete that kind.
+    SearchRecords,
 }
 
 impl Feature {
@@ -91,7 +93,7 @@ impl Feature {
             | Self::SharedLockouts
             | Self::WithdrawnRoles
             | Self::NotedDisabling => 4,
-            Self::Lineages | Self::LossSearch | Self::KeptLabels => 5,
+            Self::Lineages | Self::LossSearch | Self::KeptLabels | Self::SearchRecords => 5,
         }
     }
 
@@ -113,7 +115,10 @@ const FEATURES: [(u32, &str); 4] = [
         4,
         "lost disks are recorded; takeovers begin sooner; a cluster that forms by itself defers mail until it is configured; header changes and daily limits of routes; aliases that discard or reject; plus addressing; imports in the console and apply --atomic; resending to another address, and further filters; formats of alerts; more OpenID providers, and withdrawn roles; no_proxy; wrong passwords are counted across controllers",
     ),
-    (5, "rebuilt clusters are told apart, and keep the labels of nodes; the records are searched for lost messages"),
+    (
+        5,
+        "rebuilt clusters are told apart, and keep the labels of nodes; the records are searched for lost messages; searches do not displace the rest of the audit log",
+    ),
 ];
 
 /// What the levels after `level` add.

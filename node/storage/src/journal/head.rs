@@ -56,6 +56,8 @@ impl Head {
 
     #[must_use]
     pub fn covers_from(&self, kind: Kind) -> i64 {
+        // Version 0.4.0 has its searches in the audit trail.
+        let kind = if kind == Kind::SEARCH { Kind::AUDIT } else { kind };
         self.covers_from_ms.get(&kind).map_or(self.began_ms, |from_ms| self.began_ms.min(*from_ms))
     }
 

@@ -44,9 +44,11 @@ impl Kind {
     /// The counts of an hour, by name.
     pub const NAMES: Self = Self(8);
     pub const AUDIT: Self = Self(9);
+    /// The searches of the audit trail. They have their own share of the disk, so that they displace no change.
+    pub const SEARCH: Self = Self(10);
 
     pub fn all() -> impl Iterator<Item = Self> {
-        (Self::TRACKING.0..=Self::AUDIT.0).map(Self)
+        (Self::TRACKING.0..=Self::SEARCH.0).map(Self)
     }
 
     /// The time that one entry covers, for the kinds whose keys begin with [`time_key`].
@@ -54,7 +56,7 @@ impl Kind {
         match self {
             Self::TRACKING | Self::REFUSAL => Some(1024),
             Self::TOTALS | Self::NAMES => Some(HOUR_MS),
-            Self::AUDIT => Some(1),
+            Self::AUDIT | Self::SEARCH => Some(1),
             _ => None,
         }
     }

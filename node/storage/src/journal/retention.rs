@@ -55,7 +55,7 @@ impl Retention {
     /// The share of the cache of reports.
     #[must_use]
     pub fn cache_bytes(&self) -> u64 {
-        self.share(8)
+        self.share(6)
     }
 
     /// All shares make a twelfth of the disk. The rest to an eighth is for logs and for what awaits its compaction.

@@ -134,7 +134,7 @@ pub(crate) fn blocks(page: &str, language: &str) -> Vec<String> {
 }
 
 /// The token of a new script.
-pub(super) fn token(cluster: &TestCluster, name: &str, role: &str) -> String {
+pub(crate) fn token(cluster: &TestCluster, name: &str, role: &str) -> String {
     let file = cluster.path().join(format!("{name}.toml"));
     cluster.ctl.ok(&["api-token", "create", name, "--role", role, "--out", file.to_str().unwrap()]);
     let text = std::fs::read_to_string(file).unwrap();

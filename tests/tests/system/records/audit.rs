@@ -1,9 +1,14 @@
 //! What people did is on record, also after the node that they have called is gone.
 
 use posthouse_tests::clients::visitor::CONSOLE;
-use posthouse_tests::{Device, TestCluster, free_port, repository};
+use posthouse_tests::cluster::Stage;
+use posthouse_tests::faults::disk::Disk;
+use posthouse_tests::faults::on_disk::{NODE, on_disk};
+use posthouse_tests::{Ability, Device, TestCluster, free_port, needs, repository};
+use serde_json::json;
 
 use super::ledger::json;
+use crate::console::site::token;
 
 #[test]
 fn the_audit_trail_survives_its_node() {
@@ -82,4 +87,28 @@ fn the_history_is_filtered_and_the_manual_works() {
     for line in ["report --since 1h --until 2h", "report --by device --name printer", "audit --since 1h --until 2h"] {
         sudo.says(line, 8, &["PH-REPORT-001"]);
     }
+}
+
+#[test]
+#[ignore = "full: CI has searches_are_entries_of_their_own_kind"]
+fn searches_displace_no_deletion_on_a_small_disk() {
+    needs!(Ability::Disks, "curl");
+    let disk = Disk::new(100);
+    let place = on_disk(disk.path());
+    let cluster = TestCluster::start_on(&Stage { place: &place, node_lines: CONSOLE, ..Stage::loopback() });
+    let (own, script) = (cluster.own_ctl(NODE), token(&cluster, "script", "viewer"));
+    own.says("queue delete --domain waits.example --yes", 0, &[]);
+    own.says("message export --all --since 1h", 0, &[]);
+
+    let bearer = format!("Authorization: Bearer {script}");
+    for number in 0..1000 {
+        let request = json!({"letters": {"message_id": format!("{number}-{}@corp.example", "x".repeat(900))}});
+        let options = ["-H", &bearer, "--data-binary", &request.to_string()];
+        cluster.stranger(NODE).request("/api/v1/MessageTrace", &options).has(200, &[]);
+    }
+    own.until_it_says("audit --action trace --limit 1", "may be missing");
+    for action in ["queue delete", "message export"] {
+        assert!(own.says(&format!("audit --action '{action}' --no-headers"), 0, &[]).contains(action));
+    }
+    assert_eq!(json(&own, "audit --action export")["gaps"], json!([]));
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
-use posthouse_policy::state::AuditEvent;
+use posthouse_policy::state::{AuditEvent, Feature};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_runtime::tick::tick;
@@ -222,7 +222,8 @@ impl Writer {
         let mut dropped = journal.devices.take(store, id, &mut entries)?;
         dropped.extend(journal.deps.usages.take(store, id, &mut entries)?);
         dropped.extend(journal.refusals.take(&mut entries).then_some(Kind::REFUSAL));
-        dropped.extend(journal.audit.take(&mut entries).then_some(Kind::AUDIT));
+        let of_searches = if journal.view().state.has(Feature::SearchRecords) { Kind::SEARCH } else { Kind::AUDIT };
+        dropped.extend(journal.audit.take(of_searches, &mut entries));
         if spool.sums().take(store, id, &mut self.pages, &mut entries)? {
             dropped.extend([Kind::TOTALS, Kind::NAMES]);
         }
