@@ -197,6 +197,7 @@ pub(super) fn authorize<T>(context: &Context, request: &Request<T>, right: Right
         is_member,
         administrator_key,
         signed_in_at_ms,
+        is_for_page: request.extensions().get::<posthouse_console::Caller>().is_some_and(|caller| caller.is_for_page),
         repeats_secrets: signed_in_at_ms.is_some(),
         trial: None,
     };
@@ -216,6 +217,8 @@ pub(crate) struct Actor {
     pub(crate) administrator_key: Option<String>,
     /// When the caller signed in, if it is a browser.
     pub(crate) signed_in_at_ms: Option<i64>,
+    /// The call is a part of a page of the console, which records its searches and refusals itself.
+    pub(crate) is_for_page: bool,
     /// A stored secret must be given again for a new server. It holds for browsers, and for tests of changes.
     pub(crate) repeats_secrets: bool,
     /// If present, changes are tried on this copy of the state and not proposed.

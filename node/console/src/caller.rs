@@ -19,6 +19,8 @@ pub struct Caller {
     pub address: IpAddr,
     /// A person waits for a page: the node should name slow nodes instead of waiting for them.
     pub is_hurried: bool,
+    /// The call is one of several for a page. The console records the page as one action, so the node records no search.
+    pub is_for_page: bool,
 }
 
 /// What the socket knows about a request.

@@ -18,7 +18,7 @@ use crate::routes::{self, Route};
 use crate::shared::Console;
 use crate::ui::{assets, frame};
 use crate::visit::{self, Answer, Handler, Visit};
-use crate::{api, sign_in};
+use crate::{api, sign_in, trail};
 
 /// Largest form of a person who is signed in: a pasted list of ranges.
 const FORM_BYTES_MAX: usize = 1 << 20;
@@ -36,8 +36,8 @@ impl Console {
 
 async fn answer(console: &Console, request: Request<Incoming>, arrival: Arrival) -> Response {
     let (head, body) = request.into_parts();
-    let caller = Caller { address: arrival.client, is_hurried: true };
     let is_api = head.uri.path().starts_with("/api/");
+    let caller = Caller { address: arrival.client, is_hurried: true, is_for_page: !is_api };
     let answered = match arrival.origin {
         // Balancers check an address, not a name.
         _ if head.uri.path() == "/readyz" => Ok(readiness(console, caller).await),
@@ -148,6 +148,7 @@ async fn page(
         Ok((answer, shared.for_badge().await.or(devices)))
     })
     .await?;
+    trail::record_page(&visit, route.search, &answer).await?;
     let answer = answer.unwrap_or_else(|failure| Answer::Page(frame::failure_page(&failure, route.section)));
     let refused = devices.and_then(|devices| Some(devices.totals.as_ref()?.refused)).unwrap_or(0);
     let setup = visit.progress().await;

@@ -20,6 +20,7 @@ mod routes;
 mod shared;
 mod sign_in;
 mod sitemap;
+mod trail;
 mod ui;
 mod visit;
 

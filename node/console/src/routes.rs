@@ -24,6 +24,14 @@ pub(crate) struct Route {
     pub(crate) role: Option<Role>,
     pub(crate) get: Option<Handler<Answer>>,
     pub(crate) post: Option<Handler<Answer>>,
+    /// If it searches messages, devices or records: the command under whose name the audit trail has that.
+    pub(crate) search: Option<&'static str>,
+}
+
+impl Route {
+    const fn searching(self, command: &'static str) -> Self {
+        Self { search: Some(command), ..self }
+    }
 }
 
 /// A handler from an `async fn` that makes a page.
@@ -34,12 +42,20 @@ macro_rules! page {
 }
 
 const fn view(path: &'static str, title: &'static str, section: Section, get: Handler<Answer>) -> Route {
-    Route { path, title, section: Some(section), role: Some(Task::View.role()), get: Some(get), post: None }
+    Route {
+        path,
+        title,
+        section: Some(section),
+        role: Some(Task::View.role()),
+        get: Some(get),
+        post: None,
+        search: None,
+    }
 }
 
 /// A POST, because it connects somewhere or has a password.
 const fn test(path: &'static str, title: &'static str, section: Section, task: Task, post: Handler<Answer>) -> Route {
-    Route { path, title, section: Some(section), role: Some(task.role()), get: None, post: Some(post) }
+    Route { path, title, section: Some(section), role: Some(task.role()), get: None, post: Some(post), search: None }
 }
 
 const fn open(
@@ -48,7 +64,7 @@ const fn open(
     get: Option<Handler<Answer>>,
     post: Option<Handler<Answer>>,
 ) -> Route {
-    Route { path, title, section: None, role: None, get, post }
+    Route { path, title, section: None, role: None, get, post, search: None }
 }
 
 const PAGES: &[Route] = &[
@@ -61,18 +77,18 @@ const PAGES: &[Route] = &[
     view("/setup", "Setup", Section::Setup, page!(setup::page)),
     test("/setup/basics", "Save the first step", Section::Setup, Task::Administer, handler!(setup::save_basics)),
     test("/setup/test-message", "Send a test message", Section::Setup, Task::Test, handler!(setup::send)),
-    view("/search", "Search", Section::Messages, handler!(search::page)),
-    view("/messages", "Messages", Section::Messages, page!(messages::page)),
+    view("/search", "Search", Section::Messages, handler!(search::page)).searching("message trace"),
+    view("/messages", "Messages", Section::Messages, page!(messages::page)).searching("message trace"),
     view("/messages.csv", "Messages as CSV", Section::Messages, handler!(messages::csv)),
-    view("/devices", "Devices", Section::Devices, page!(devices::page)),
+    view("/devices", "Devices", Section::Devices, page!(devices::page)).searching("device list"),
     view("/devices.csv", "Devices as CSV", Section::Devices, handler!(exports::devices)),
     view("/devices/test", "Test an address", Section::Devices, page!(devices::test)),
     view("/devices/card", "Settings card", Section::Devices, page!(card::page)),
     open("/ca.pem", "The certificate of the cluster's CA", Some(handler!(card::authority)), None),
-    view("/queue", "Queue", Section::Queue, page!(queue::page)),
+    view("/queue", "Queue", Section::Queue, page!(queue::page)).searching("queue list"),
     view("/queue.csv", "The queue as CSV", Section::Queue, handler!(exports::queue)),
-    view("/reports", "Reports", Section::Reports, page!(reports::page)),
-    view("/reports/list", "One list of a report", Section::Reports, handler!(reports::list)),
+    view("/reports", "Reports", Section::Reports, page!(reports::page)).searching("report"),
+    view("/reports/list", "One list of a report", Section::Reports, handler!(reports::list)).searching("report"),
     view("/connectors", "Receive connectors", Section::Connectors, handler!(connectors::list)),
     view("/ranges.csv", "Ranges as CSV", Section::Connectors, handler!(exports::ranges)),
     view("/connector", "One connector with its ranges", Section::Connectors, page!(connectors::one)),
@@ -96,7 +112,10 @@ const PAGES: &[Route] = &[
     view("/settings", "Settings", Section::Settings, handler!(settings::page)),
     view("/people", "People", Section::People, handler!(people::page)),
     view("/tokens", "API tokens", Section::Tokens, handler!(people::tokens)),
-    Route { role: Some(Task::Administer.role()), ..view("/audit", "Audit", Section::Audit, handler!(audit::page)) },
+    Route {
+        role: Some(Task::Administer.role()),
+        ..view("/audit", "Audit", Section::Audit, handler!(audit::page)).searching("audit")
+    },
     view("/roles", "What each role may do", Section::People, page!(roles::page)),
 ];
 
@@ -104,7 +123,15 @@ const PAGES: &[Route] = &[
 pub(crate) fn all() -> impl Iterator<Item = Route> {
     let of_action = |&Action { path, title, section, role, .. }: &Action| {
         let steps: Handler<Answer> = page!(changes::page);
-        Route { path, title, section: Some(section), role: Some(role), get: Some(steps), post: Some(steps) }
+        Route {
+            path,
+            title,
+            section: Some(section),
+            role: Some(role),
+            get: Some(steps),
+            post: Some(steps),
+            search: None,
+        }
     };
     PAGES.iter().map(|route| Route { ..*route }).chain(changes::ACTIONS.iter().map(of_action))
 }

@@ -69,11 +69,17 @@ pub(crate) struct Page {
     pub(crate) source: Option<String>,
     /// The address that the browser shows instead of that of a POST.
     pub(crate) address: Option<String>,
+    /// How many rows its search has found, for the audit trail.
+    pub(crate) found: usize,
 }
 
 impl Page {
     pub(crate) fn new(title: impl Into<String>, content: Markup) -> Self {
-        Self { title: title.into(), content, status: StatusCode::OK, source: None, address: None }
+        Self { title: title.into(), content, status: StatusCode::OK, source: None, address: None, found: 0 }
+    }
+
+    pub(crate) fn with_count(self, found: usize) -> Self {
+        Self { found, ..self }
     }
 
     /// Refreshes the live regions from the page's own address.

@@ -28,7 +28,7 @@ use crate::context::Context;
 use crate::peers::await_revision;
 use crate::problem::{carried, problem, reject, status};
 use crate::records::audit;
-use crate::rights::{Actor, Right, bearer, signed_in};
+use crate::rights::{Actor, Right, authorize, bearer, signed_in};
 use crate::write::write;
 
 /// How long a sign-in waits for its turn to hash a password.
@@ -235,6 +235,7 @@ impl VisitorsService {
             is_member: false,
             administrator_key: None,
             signed_in_at_ms: None,
+            is_for_page: true,
             repeats_secrets: true,
             trial: None,
         };
@@ -322,6 +323,12 @@ impl Visitors for VisitorsService {
             audit::visit(&self.context, "sign-out", (&person.name, &from), "", "");
         }
         Ok(Response::new(v1::SignOutReply {}))
+    }
+
+    async fn record(&self, request: Request<v1::RecordRequest>) -> Result<Response<v1::RecordReply>, Status> {
+        let actor = authorize(&self.context, &request, Right::View)?;
+        audit::page(&self.context, &actor, request.into_inner()).await?;
+        Ok(Response::new(v1::RecordReply {}))
     }
 }
 

@@ -2,12 +2,14 @@
 //! such a call, and is not recorded again.
 
 use posthouse_core::records::audit::{Action, Repeat, read_actions};
+use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_proto::v1::record_request::Kind as PageKind;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_storage::journal::Kind;
 use posthouse_storage::spool::cut;
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tonic::Status;
 
 use super::page::Page;
@@ -34,6 +36,8 @@ const SEARCHES: [&str; 9] = [
     DRY_RUN,
 ];
 const DRY_RUN: &str = " (dry run)";
+const DOWNLOAD: &str = "export";
+const REFUSAL: &str = "not permitted";
 
 /// A call that is under way. It is recorded also if the caller goes away.
 pub(crate) struct Audit<'a> {
@@ -50,11 +54,27 @@ impl<'a> Audit<'a> {
     pub(crate) fn search(context: &'a Context, actor: &Actor, name: &str, request: &impl Serialize) -> Self {
         debug_assert!(SEARCHES.contains(&name), "{name}");
         Self::begin(context, actor, name, Repeat::Search, serde_json::to_value(request).unwrap_or_default())
+            .unless_for_page(actor)
+    }
+
+    /// An export of a list. A page records its download itself.
+    pub(crate) fn export(context: &'a Context, actor: &Actor, name: &str, request: &impl Serialize) -> Self {
+        Self::action(context, actor, name, request).unless_for_page(actor)
     }
 
     /// An export or a change. All fields of `request` are recorded, except the secret fields of the API.
     pub(crate) fn action(context: &'a Context, actor: &Actor, name: &str, request: &impl Serialize) -> Self {
-        Self::begin(context, actor, name, Repeat::Never, serde_json::to_value(request).unwrap_or_default())
+        let audit = Self::begin(context, actor, name, Repeat::Never, serde_json::to_value(request).unwrap_or_default());
+        // The dry run of a review is a part of the change that follows.
+        if audit.waits { audit } else { audit.unless_for_page(actor) }
+    }
+
+    fn unless_for_page(mut self, actor: &Actor) -> Self {
+        if actor.is_for_page {
+            self.action = None;
+            self.waits = false;
+        }
+        self
     }
 
     fn begin(context: &'a Context, actor: &Actor, name: &str, repeat: Repeat, request: Value) -> Self {
@@ -103,14 +123,22 @@ impl<'a> Audit<'a> {
         result: Result<T, Status>,
         count: impl FnOnce(&T) -> Option<usize>,
     ) -> Result<T, Status> {
-        if let Some(mut action) = self.action.take() {
-            (action.count, action.error) = match &result {
-                Ok(reply) => {
-                    count(reply).map_or_else(|| (0, "failed".to_owned()), |count| (count as u64, String::new()))
-                }
-                Err(status) => (0, carried(status).map_or_else(|| status.code().to_string(), |problem| problem.code)),
-            };
-            self.context.journal.audit.record(action, self.repeat);
+        let (count, error) = match &result {
+            Ok(reply) => count(reply).map_or_else(|| (0, "failed".to_owned()), |count| (count as u64, String::new())),
+            Err(status) => (0, carried(status).map_or_else(|| status.code().to_string(), |problem| problem.code)),
+        };
+        // A refusal by role has an entry of its own.
+        if error == code::MISSING_RIGHT {
+            self.action = None;
+            return result;
+        }
+        self.close(count, error).await?;
+        result
+    }
+
+    async fn close(mut self, count: u64, error: String) -> Result<(), Status> {
+        if let Some(action) = self.action.take() {
+            self.context.journal.audit.record(Action { count, error, ..action }, self.repeat);
             if self.context.journal.is_ending() {
                 return Err(Status::unavailable("this node has stopped, and cannot write the audit log"));
             }
@@ -118,7 +146,7 @@ impl<'a> Audit<'a> {
         if self.waits {
             self.context.journal.replicate().await;
         }
-        result
+        Ok(())
     }
 }
 
@@ -128,6 +156,38 @@ impl Drop for Audit<'_> {
             self.context.journal.audit.record(action, self.repeat);
         }
     }
+}
+
+/// Whether the caller's role does not include the call.
+pub(crate) fn is_refusal(status: &Status) -> bool {
+    carried(status).is_some_and(|problem| problem.code == code::MISSING_RIGHT)
+}
+
+/// Records a refusal by role. `asked` names the call or page; repeats add up.
+pub(crate) fn refusal(context: &Context, actor: &Actor, asked: &Value) {
+    if let Some(action) = Audit::begin(context, actor, REFUSAL, Repeat::Failure, asked.clone()).action.take() {
+        context
+            .journal
+            .audit
+            .record(Action { count: 1, error: code::MISSING_RIGHT.to_owned(), ..action }, Repeat::Failure);
+    }
+}
+
+/// Records what a person did with a page of the console.
+pub(crate) async fn page(context: &Context, actor: &Actor, request: v1::RecordRequest) -> Result<(), Status> {
+    let mut asked = json!({"fields": request.fields, "since_ms": request.since_ms, "until_ms": request.until_ms});
+    let (name, repeat) = match request.kind() {
+        PageKind::Search => (request.search.as_str(), Repeat::Search),
+        PageKind::Download | PageKind::MoreRows => (DOWNLOAD, Repeat::Never),
+        PageKind::Refusal => {
+            refusal(context, actor, &asked);
+            return Ok(());
+        }
+    };
+    asked["after"] = (request.kind() == PageKind::MoreRows).into();
+    let mut audit = Audit::begin(context, actor, name, repeat, asked);
+    audit.waits &= request.kind() == PageKind::Download;
+    audit.close(request.count, request.error).await
 }
 
 /// Records a sign-in or sign-out. An unknown name is left out, because it may be a password in the wrong field.

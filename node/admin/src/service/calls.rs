@@ -238,7 +238,7 @@ calls! { |context, actor, head, request|
     // Message tracking.
     MessageTrace: View => Audit::search(context, actor, "message trace", &request)
         .end(trace::trace(context, actor, request).await, |reply| reply.messages.len()).await,
-    MessageExport: View => Audit::action(context, actor, "message export", &request)
+    MessageExport: View => Audit::export(context, actor, "message export", &request)
         .end(trace::export(context, actor, request).await, |reply| reply.messages.len()).await,
     MessageResend: Task::ChangeMessages => Audit::action(context, actor, "message resend", &request)
         .end(resend::resend(context, actor, request, false).await, |reply| reply.changed as usize).await,

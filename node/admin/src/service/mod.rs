@@ -19,6 +19,7 @@ use tonic::{Request, Status};
 
 use crate::context::{Context, ContextSlot};
 use crate::problem::{problem, reject, status};
+use crate::records::audit;
 use crate::rights::{Actor, Right, authorize};
 
 pub(crate) use calls::lowest_right;
@@ -49,8 +50,8 @@ impl AdminService {
         router.add_service(AdminServer::new(self))
     }
 
-    /// Admits callers with this `right`.
-    fn admit(&self, request: &Request<()>, right: Right) -> Result<(Arc<Context>, Actor), Status> {
+    /// Admits administrators with any right.
+    fn admit(&self, request: &Request<()>) -> Result<(Arc<Context>, Actor), Status> {
         let context = self.slot.get().cloned().ok_or_else(|| {
             let what = "this node is not in a cluster yet";
             match (self.waits_to_join)() {
@@ -64,7 +65,7 @@ impl AdminService {
                 None => reject(code::NO_CLUSTER, what, "it has neither created nor joined one"),
             }
         })?;
-        let actor = authorize(&context, request, right)?;
+        let actor = authorize(&context, request, Right::Await)?;
         // Clients ask another member then.
         if context.is_removed() && !matches!(peer(request).identity, PeerIdentity::Local { .. }) {
             return Err(status(problem(
@@ -84,8 +85,15 @@ impl AdminHandler for AdminService {
         Box::pin(async move {
             let (metadata, extensions, encoded) = request.into_parts();
             let head = Request::from_parts(metadata, extensions, ());
-            let (context, actor) = self.admit(&head, calls::right_for(call, &encoded))?;
-            calls::handler(call)(&context, &actor, &head, encoded).await
+            let (context, actor) = self.admit(&head)?;
+            let answer = match actor.needs(calls::right_for(call, &encoded)) {
+                Ok(()) => calls::handler(call)(&context, &actor, &head, encoded).await,
+                Err(refusal) => Err(refusal),
+            };
+            if answer.as_ref().is_err_and(audit::is_refusal) && !actor.is_for_page {
+                audit::refusal(&context, &actor, &serde_json::json!({"call": format!("{call:?}")}));
+            }
+            answer
         })
     }
 }

@@ -76,7 +76,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
             (FILTERS.iter().fold(Command::new("audit"), |command, (name, _)| command.option(name, params.text(name))))
         }
     };
-    list.answer(visit, |table| Page::new("Audit", content(table)))
+    list.answer(visit, |table| Page::new("Audit", content(table)).with_count(reply.actions.len()))
 }
 
 /// The links have dates, so that an address in a ticket shows the same day later.

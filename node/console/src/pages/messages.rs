@@ -65,7 +65,8 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
         }
         None => is_only_id.then(|| visit.here(&[])),
     };
-    Ok(Page { status, source, ..Page::new(title, content) })
+    let found = found.map_or_else(|| is_only_id.into(), |found| found.messages.len() + found.refusals.len());
+    Ok(Page { status, source, found, ..Page::new(title, content) })
 }
 
 /// An address that finds nothing may be a part of a longer address, a login or a `Message-ID`.

@@ -105,7 +105,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
         }
         (selection.command(if is_all { "shape" } else { "list" }))
     };
-    Ok(Page::new("Queue", content).live(visit))
+    Ok(Page::new("Queue", content).with_count(listed.messages.len()).live(visit))
 }
 
 fn verdict(shape: &QueueShapeReply, queued: u64, held: u64) -> Markup {

@@ -15,7 +15,7 @@ use super::waiting::{Waiting, lock};
 /// For so long, further pages and repeats of a search belong to its entry.
 const RECENT_MS: u64 = 10 * 60 * 1000;
 const RECENT_MAX: usize = 256;
-/// Further recent failed sign-ins are only counted.
+/// Further recent failed sign-ins, or refusals by role, are only counted.
 const FAILURES_MAX: usize = 50;
 
 /// What a person or script did. The field names are a storage format.
@@ -48,7 +48,7 @@ pub enum Repeat {
     NextPage,
     /// The same for a page of a search.
     NextOfSearch,
-    /// The same for a failed sign-in, so that strangers cannot fill the trail.
+    /// The same for a failed sign-in or a refusal by role, which must not fill the trail.
     Failure,
 }
 
@@ -79,7 +79,7 @@ impl AuditTrail {
             known.action == new.action && !known.error.is_empty() && known.at_ms.abs_diff(new.at_ms) < RECENT_MS
         });
         if repeat == Repeat::Failure && failures.count() >= FAILURES_MAX {
-            (new.who, new.role, new.from) = Default::default();
+            (new.who, new.role, new.from, new.filter) = Default::default();
         }
         let (number, action) = match (recent.iter_mut().find(|(_, known)| known.is_like(&new)), repeat) {
             (Some((_, known)), Repeat::Search) if new.count <= known.count => return,

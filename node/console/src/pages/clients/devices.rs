@@ -85,6 +85,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let source = Some(visit.here(&[("state", tab), ("address", shown.as_deref().unwrap_or_default())]));
     Ok(Page {
         source,
+        found: listed.devices.len(),
         ..Page::new(named.map_or_else(|| "Devices".to_owned(), |address| format!("{address} · Devices")), content)
     })
 }

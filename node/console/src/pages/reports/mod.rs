@@ -96,7 +96,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
         (span.command())
         (chart::stripes())
     } };
-    Ok(Page::new("Reports", content))
+    Ok(Page::new("Reports", content).with_count(total.accepted_messages as usize))
 }
 
 impl Named {
@@ -214,7 +214,7 @@ pub(crate) async fn list(visit: &Visit) -> Result<Answer, Failure> {
         (list.table(visit)?)
         (command)
     };
-    Ok(Answer::Page(Page::new(title, content)))
+    Ok(Answer::Page(Page::new(title, content).with_count(list.rows.len())))
 }
 
 /// With the name of its file. Thousands of rows are not made on a thread that serves mail.

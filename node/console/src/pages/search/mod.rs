@@ -72,7 +72,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
             (results)
             @if chosen == DEVICES[1] { (Command::new("device list").option("search", word)) } @else { (search.commands()) }
         };
-        Page::new(format!("Search for {word}"), content)
+        Page::new(format!("Search for {word}"), content).with_count(found.messages.len() + found.refusals.len())
     };
     match one_kind {
         Some((headings, rows)) => {
