@@ -56,6 +56,7 @@ pub mod code {
     /// The refusals that `accept_risk` overrides.
     pub const OF_GUARD: [&str; 5] = [OPEN_RELAY, "PH-ALIAS-003", "PH-DIR-007", "PH-DOM-004", "PH-SET-003"];
     pub const RISK_NEEDS_REASON: &str = "PH-ALLOW-008";
+    pub const SIGN_IN_FAILED: &str = "PH-AUTH-005";
     pub const TOO_MANY_SIGN_INS: &str = "PH-AUTH-006";
     pub const RANGE_INVALID: &str = "PH-ALLOW-002";
     pub const CONNECTOR_NOT_FOUND: &str = "PH-CONN-001";

@@ -1,6 +1,8 @@
 //! Times, sizes and limits in words, and text from outside made printable. Exact values are in the JSON.
 
 use jiff::Timestamp;
+use posthouse_proto::problem;
+use posthouse_proto::v1::Action;
 use serde_json::Value;
 
 use crate::parse::{age, grouped};
@@ -17,6 +19,18 @@ pub fn short_time(time: &str) -> String {
         Some(local) if local.offset().is_zero() => local.strftime("%F %TZ").to_string(),
         Some(local) => local.strftime("%F %T%:z").to_string(),
         None => or_dash(time),
+    }
+}
+
+/// An action of the audit trail, and if it has failed, why: `sign-in failed (PH-AUTH-005)`.
+pub fn action_words(Action { action, error, .. }: &Action) -> String {
+    match (error.as_str(), problem::find(error)) {
+        ("", _) => action.clone(),
+        ("failed", _) => format!("{action} failed"),
+        (_, None) => format!("{action} failed: {error}"),
+        (problem::code::MISSING_RIGHT, _) => format!("{action} ({error})"),
+        (problem::code::SIGN_IN_FAILED, _) => format!("{action} failed ({error})"),
+        (_, Some(known)) => format!("{action} failed: {} ({error})", known.what.trim_end_matches('.')),
     }
 }
 

@@ -3,6 +3,7 @@
 use clap::Args;
 use jiff::Timestamp;
 use posthouse_client::parse::{self, grouped};
+use posthouse_client::words::action_words;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::ListActionsRequest;
 
@@ -18,7 +19,7 @@ use crate::output::{self, Rows, or_dash, short_time};
   posthousectl audit --who anna --since 90d -o csv
   posthousectl audit --filter ceo@corp.example")]
 #[command(
-    after_help = "Actions: sign-in, sign-out, backup create, device list, log session, report, audit, session refused and \
+    after_help = "Actions: sign-in, sign-out, not permitted, export (in the console), backup create, device list, log session, report, audit, session refused and \
 kill; message trace (also for show), export, resend and purge; queue list, show, export, retry, hold, release, redirect, \
 bounce, delete, rule and quarantine; alert test, credential test, directory test, message test and route test.
 
@@ -55,15 +56,10 @@ pub(crate) async fn run(args: AuditArgs, console: &Console) -> Result<Exit, Fail
         let mut rows =
             Rows::new(&["TIME", "WHO", "!ACTION", ">COUNT", "FROM", "*FILTER", "+SINCE", "+UNTIL", "+ROLE", "+NODE"]);
         for one in &reply.actions {
-            let action = if one.error.is_empty() {
-                one.action.clone()
-            } else {
-                format!("{} (failed: {})", one.action, one.error)
-            };
             let [time, since, until] = [&one.time, &one.since, &one.until].map(|time| or_dash(&short_time(time)));
             let [who, from, filter, role, node] =
                 [&one.who, &one.from, &one.filter, &one.role, &one.node].map(|text| or_dash(text));
-            rows.push([time, who, action, grouped(one.count), from, filter, since, until, role, node]);
+            rows.push([time, who, action_words(one), grouped(one.count), from, filter, since, until, role, node]);
         }
         rows
     })?;

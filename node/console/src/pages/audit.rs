@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use posthouse_client::time_zone;
+use posthouse_client::words::action_words;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
@@ -42,7 +43,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
             Cell::time(&action.time),
             Cell::text(&action.who),
             Cell::text(&action.from),
-            Cell::text(&action.action).noted(&action.error),
+            Cell::text(action_words(action)),
             Cell::new(&action.filter, text(&action.filter)),
             Cell::text(action.count.to_string()),
         ]
