@@ -36,6 +36,7 @@ const SEARCHES: [&str; 9] = [
     DRY_RUN,
 ];
 const DRY_RUN: &str = " (dry run)";
+pub(crate) const BACKUP: &str = "backup create";
 const DOWNLOAD: &str = "export";
 const REFUSAL: &str = "not permitted";
 
@@ -256,7 +257,9 @@ pub(crate) async fn list(context: &Context, request: v1::ListActionsRequest) -> 
     // An answer without searches has no gap where only searches were deleted.
     let has_searches = SEARCHES.iter().any(|name| name.contains(&parts[1]));
     let is_wanted = move |one: &Action| {
-        [&one.who, &one.action, &one.filter].iter().zip(&parts).all(|(text, part)| text.to_lowercase().contains(part))
+        // A backup is an export too, under its released name.
+        let action = if one.action == BACKUP && parts[1] == DOWNLOAD { DOWNLOAD } else { &one.action };
+        [&one.who, action, &one.filter].iter().zip(&parts).all(|(text, part)| text.to_lowercase().contains(part))
     };
     let (mut reading, read) = (Reading::begin(context, false).await, period.clone());
     let found = reading.read(move |store| read_actions(store, &KINDS, &read, page.to_read(), is_wanted)).await;

@@ -11,7 +11,7 @@ use crate::cluster::{self, join_tokens};
 use crate::context::Context;
 use crate::messages;
 use crate::messages::queue::{self, Verb};
-use crate::records::audit::Audit;
+use crate::records::audit::{Audit, BACKUP};
 use crate::rights::Actor;
 use crate::setup::{evidence, route_test, test_message};
 
@@ -34,7 +34,7 @@ pub(super) async fn create_backup(
     actor: &Actor,
     request: v1::CreateBackupRequest,
 ) -> Result<v1::CreateBackupReply, Status> {
-    let audit = Audit::action(context, actor, evidence::BACKUP, &());
+    let audit = Audit::action(context, actor, BACKUP, &());
     let made = cluster::backup::create(context, actor, request).await;
     if made.is_ok() {
         let text = format!("{} took a backup with all keys of the cluster, from {}", actor.who, actor.from);

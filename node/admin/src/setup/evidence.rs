@@ -10,6 +10,7 @@ use posthouse_storage::journal::Kind;
 use serde_json::{Value, json};
 
 use crate::context::Context;
+use crate::records::audit::BACKUP;
 use crate::records::reading::Reading;
 
 // Names of actions, and of their fields.
@@ -17,7 +18,6 @@ pub(crate) const ROUTE_TEST: &str = "route test";
 pub(crate) const DIRECTORY_TEST: &str = "directory test";
 pub(crate) const ALERT_TEST: &str = "alert test";
 pub(crate) const MESSAGE_TEST: &str = "message test";
-pub(crate) const BACKUP: &str = "backup create";
 pub(crate) const SETTINGS: &str = "settings";
 pub(crate) const ID: &str = "id";
 

@@ -14,10 +14,11 @@ use posthouse_smtp::mail::{Mailbox, ReversePath};
 use posthouse_storage::journal::HOUR_MS;
 use tonic::Status;
 
-use super::evidence::{self, BACKUP, MESSAGE_TEST, Trail};
+use super::evidence::{self, MESSAGE_TEST, Trail};
 use crate::config::route::destination;
 use crate::context::{Context, alert_results};
 use crate::peers::member_status::member_statuses;
+use crate::records::audit::BACKUP;
 use crate::records::report::report;
 use crate::rights::Actor;
 
