@@ -137,7 +137,10 @@ fn words_of(message: &MessageSchema, field: &FieldSchema) -> Option<Vec<&'static
 }
 
 fn property(field: &FieldSchema) -> Value {
-    let one = of_kind(field.kind);
+    let mut one = of_kind(field.kind);
+    if field.is_secret && matches!(field.kind, FieldKind::String) {
+        one["format"] = "password".into();
+    }
     let mut schema = match field.shape {
         FieldShape::Optional if field.oneof.is_none() => json!({"anyOf": [one, {"type": "null"}]}),
         FieldShape::Single | FieldShape::Optional => one,

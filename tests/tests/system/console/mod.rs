@@ -15,6 +15,7 @@ mod reports;
 mod requests;
 mod rights;
 mod search;
+mod secrets;
 mod setup;
 mod sign_in;
 pub(crate) mod site;
