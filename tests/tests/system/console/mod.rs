@@ -1,5 +1,6 @@
 //! The web console and the JSON API.
 
+mod access;
 mod api_description;
 mod browser;
 mod changes;

@@ -305,5 +305,26 @@ fn keys_need_https_and_a_fresh_sign_in(site: &mut Site) {
     restart(&mut site.cluster, 2);
     site.admin.at(&site.cluster, 2).post("/backup/download", &PASSPHRASE).has(403, &["PH-AUTH-012", "Sign in again"]);
     site.admin.at(&site.cluster, 2).post(ADD_MACHINE, &[("step", "apply")]).has(403, &["PH-AUTH-012", "Sign in again"]);
-    assert_eq!(site.sign_in(site.cluster.stranger(2)).0.post("/backup/download", &PASSPHRASE).status, 200);
+    let (old, fresh) = (site.admin.at(&site.cluster, 2), site.sign_in(site.cluster.stranger(2)).0);
+    let apply = |who: &Visitor, change: &str, fields: &[(&str, &str)]| {
+        who.post(&format!("/change/{change}"), &[fields, &[("step", "apply")]].concat())
+    };
+    let to_keys: [(&str, &[(&str, &str)]); 6] = [
+        ("new-token", &[("name", "script"), ("role", "admin")]),
+        ("invite", &[("name", "friend"), ("role", "admin")]),
+        ("invite", &[("name", "anna")]),
+        ("role", &[("name", "otto"), ("role", "admin")]),
+        ("settings", &[("set.oidc_issuer", "https://127.0.0.1:1")]),
+        ("settings", &[("set.console_url", "https://other.example")]),
+    ];
+    for (change, fields) in to_keys {
+        apply(&old, change, fields).has(403, &["PH-AUTH-012", "Sign in again"]);
+        apply(&fresh, change, fields).has(200, &["Continue"]);
+    }
+    let undone = super::site::last_change(&site.cluster.ctl).to_string();
+    apply(&old, "undo", &[("revision", &undone)]).has(403, &["PH-AUTH-012"]);
+    apply(&old, "new-token", &[("name", "monitoring"), ("role", "viewer")]).has(200, &["is created"]);
+    assert_eq!(fresh.post("/backup/download", &PASSPHRASE).status, 200);
+    apply(&old, "remove-alert", &[("name", "chat")]).has(200, &["is removed"]);
+    assert_eq!(site.chat.alerts("alert_changed", "notice").len(), 1);
 }
