@@ -150,6 +150,17 @@ fn first_month(controller: &Dc, way: &str) {
     assert!(script.wait().unwrap().success(), "{way}");
 }
 
+#[test]
+#[ignore = "full: CI has access_ends_and_is_on_record, without a browser"]
+fn people_leave_and_an_auditor_asks() {
+    needs!("chromium", "node", "curl", tools().join("node_modules/playwright-core"));
+    for way in ways("mouse").split(' ') {
+        let cluster = TestCluster::start_with(CONSOLE);
+        let mut script = command(&cluster, "second-year.cjs", json!({"submissions": cluster.submissions.port()}));
+        assert!(script.arg(way).status().unwrap().success(), "{way}");
+    }
+}
+
 /// With `POSTHOUSE_SCREENSHOTS=DIR` it saves a picture of each page.
 #[test]
 #[ignore = "full: CI has the same checks on nine pages; the console's tasks"]
