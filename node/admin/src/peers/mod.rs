@@ -2,6 +2,7 @@
 //! revision.
 
 pub(crate) mod member_status;
+pub(crate) mod reading;
 pub(crate) mod shared_addresses;
 pub(crate) mod strangers;
 

@@ -8,7 +8,6 @@ pub(super) mod log;
 pub(super) mod narrow;
 mod page;
 pub(super) mod period;
-pub(super) mod reading;
 pub(crate) mod refusals;
 pub(super) mod report;
 pub(crate) mod sessions;
@@ -16,3 +15,5 @@ pub(crate) mod sessions;
 mod tests;
 pub(crate) mod usage;
 pub(super) mod with_usage;
+
+pub(super) use crate::peers::reading;

@@ -123,7 +123,7 @@ impl<'a> Reading<'a> {
     }
 }
 
-pub(super) fn gap_out(Gap { node, from_ms, to_ms, cause }: Gap, created_ms: i64) -> v1::RecordGap {
+pub(crate) fn gap_out(Gap { node, from_ms, to_ms, cause }: Gap, created_ms: i64) -> v1::RecordGap {
     v1::RecordGap {
         node,
         from: if from_ms > created_ms { rfc3339(from_ms) } else { String::new() },
