@@ -163,7 +163,7 @@ impl Site {
                     connector: "printers".to_owned(),
                     user: String::new(),
                 };
-                self.devices.count_message(address(device).into(), message, true);
+                self.devices.count_message(address(device).into(), message, true, Vec::new());
             }
             // Three journals are still written.
             let (mut entries, complete_to_ms) = (Vec::new(), if id > 47 { i64::MAX } else { 0 });

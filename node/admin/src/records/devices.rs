@@ -168,7 +168,8 @@ struct Present {
 }
 
 fn device_out((address, device): (IpAddr, Device)) -> v1::Device {
-    let Device { first_ms, last_ms, last_message, last_refusal, refused_by, nodes, day, sent, refused, uses } = device;
+    let Device { first_ms, last_ms, last_message, last_refusal, refused_by, nodes, day, sent, refused, uses, .. } =
+        device;
     let uses = uses.into_iter().map(|used| v1::ConnectorUse {
         connector: used.connector,
         last_sent: rfc3339(used.last_ms),

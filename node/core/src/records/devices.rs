@@ -12,6 +12,7 @@ use posthouse_storage::journal::{DAY_MS, Entry, JournalError, JournalId, Journal
 use serde::{Deserialize, Serialize};
 
 use super::refusals::Refusal;
+use super::submissions::{self, Submission};
 use super::waiting::{Waiting, lock};
 
 /// Days with counts.
@@ -60,6 +61,8 @@ pub struct Device {
     pub refused: [u32; DAYS],
     /// The connectors that it has sent through, the last used first.
     pub uses: Vec<ConnectorUse>,
+    /// The newest first. Versions up to 0.4.0 record none.
+    pub submissions: Vec<Submission>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,13 +86,16 @@ pub struct LastMessage {
 
 impl Devices {
     /// Counts an accepted message. `is_outside`: a recipient is not in an accepted domain.
-    pub fn count_message(&self, source: IpAddr, message: LastMessage, is_outside: bool) {
+    pub fn count_message(&self, source: IpAddr, message: LastMessage, is_outside: bool, ways: Vec<Submission>) {
         self.0.sending.change(source.to_canonical(), |device| {
             let outside_ms = (is_outside || !message.user.is_empty()).then_some(message.at_ms);
             device.used(&message.connector, message.at_ms, outside_ms);
             device.seen(message.at_ms, self.day(message.at_ms));
             device.sent[0] = device.sent[0].saturating_add(1);
             device.last_message = Some(message);
+            for way in ways {
+                submissions::add(&mut device.submissions, way);
+            }
         });
     }
 
@@ -136,6 +142,7 @@ impl Devices {
                 device.seen(more.last_ms, more.day);
                 device.last_message = None;
                 device.uses.retain(|used| used.last_ms >= more.last_ms - Retention::DEVICE_MS);
+                device.submissions.retain(|way| way.last_ms >= more.last_ms - Retention::DEVICE_MS);
                 device.add(more);
                 entries.push(device.entry(address));
             }
@@ -221,6 +228,9 @@ impl Device {
             sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum = sum.saturating_add(count));
         }
         other.uses.iter().for_each(|used| self.used(&used.connector, used.last_ms, used.outside_ms));
+        for way in other.submissions {
+            submissions::add(&mut self.submissions, way);
+        }
         self.last_message =
             self.last_message.take().into_iter().chain(other.last_message).max_by_key(|last| last.at_ms);
         let is_newer =

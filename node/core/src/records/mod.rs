@@ -7,6 +7,7 @@ pub mod log_files;
 pub mod protocol_log;
 pub mod refusals;
 pub mod sessions;
+pub mod submissions;
 #[cfg(test)]
 mod tests;
 pub mod usage;

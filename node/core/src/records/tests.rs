@@ -39,7 +39,12 @@ fn a_device_adds_up_by_the_days_of_the_zone() {
     let ((store, _dir), devices, began_ms) = (open(), Devices::default(), 1000 * DAY_MS);
     devices.set_offset(7200);
     for (id, hour) in [(1, 1), (1, 21), (1, 23), (2, 23), (2, 24 * 3)] {
-        devices.count_message(SOURCE, LastMessage { at_ms: began_ms + hour * HOUR_MS, ..Default::default() }, false);
+        devices.count_message(
+            SOURCE,
+            LastMessage { at_ms: began_ms + hour * HOUR_MS, ..Default::default() },
+            false,
+            Vec::new(),
+        );
         write(&store, id, |entries| devices.take(&store, id, entries).unwrap());
     }
     let device = |node| devices.list(&store, None, node).unwrap()[&SOURCE].clone();
@@ -54,7 +59,7 @@ fn a_device_adds_up_by_the_days_of_the_zone() {
 fn refused_addresses_displace_no_device() {
     let ((store, _dir), devices) = (open(), Devices::default());
     (0..5_001).for_each(|number| devices.count_refusal(refusal(Ipv4Addr::from_bits(number).into(), "A", 5)));
-    devices.count_message(SOURCE, LastMessage::default(), false);
+    devices.count_message(SOURCE, LastMessage::default(), false, Vec::new());
     assert_eq!(write(&store, 1, |entries| devices.take(&store, 1, entries).unwrap()), [Kind::REFUSED_DEVICE]);
     assert_eq!((store.size(Kind::DEVICE).0, store.size(Kind::REFUSED_DEVICE).0), (1, 5_000));
 }

@@ -184,6 +184,7 @@ impl Driver<'_> {
             let mut domains = envelope.recipients.iter().filter_map(|recipient| recipient.path.domain());
             domains.any(|domain| view.state.accepted_domain(domain).is_none())
         };
+        let submissions = self.submissions(session, envelope.recipients.get(..counted).unwrap_or_default(), size);
         let message = NewMessage {
             envelope,
             original_sender: is_rewritten.then(|| self.reverse_path.clone()),
@@ -222,7 +223,7 @@ impl Driver<'_> {
             user: self.user.clone().unwrap_or_default(),
         };
         self.shared.options.intake.accepted(&opened.connector.name, last.at_ms);
-        self.shared.options.devices.count_message(self.source, last, is_outside);
+        self.shared.options.devices.count_message(self.source, last, is_outside, submissions);
         tracing::info!(
             message.id = %id,
             session.id = %self.session_id,

@@ -11,6 +11,7 @@ mod message;
 mod recipients;
 mod records;
 mod shared_address;
+mod submissions;
 mod tls;
 
 use std::net::{IpAddr, SocketAddr};
