@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use clap::Args;
-use posthouse_client::parse;
+use posthouse_client::messages::gaps_in_words;
+use posthouse_client::{parse, stopped};
 use posthouse_proto::rpc;
-use posthouse_proto::v1::{AwaitRevisionReply, AwaitRevisionRequest, RelayGain, WriteOptions, WriteReply};
+use posthouse_proto::v1::{
+    AwaitRevisionReply, AwaitRevisionRequest, RelayGain, StoppedDevices, WriteOptions, WriteReply,
+};
 use serde_json::{Map, Value, json};
 
 use crate::client::{Client, WAIT_MARGIN};
@@ -65,6 +68,7 @@ impl WriteFlags {
             dry_run: self.dry_run,
             accept_risk,
             cascade: false,
+            names_devices: self.dry_run,
         }
     }
 
@@ -109,6 +113,20 @@ pub(crate) fn gains_table(gains: &[RelayGain]) -> String {
         rows.push([gain.range.clone(), count, or_dash(&gain.before), gain.after.clone()]);
     }
     rows.render(true, "  ")
+}
+
+/// Names the devices that a dry run found the change to stop, and the gaps of the records.
+pub(crate) fn note_stopped(found: Option<&StoppedDevices>) {
+    let Some(found) = found else { return };
+    if let Some(summary) = stopped::summary(found) {
+        output::note(&summary);
+    }
+    for line in stopped::lines(found, output::ago) {
+        output::note(&format!("  {line}"));
+    }
+    for gap in gaps_in_words(&found.gaps, output::short_time) {
+        output::note(&format!("! {gap}. {}", stopped::MAY_BE_MORE));
+    }
 }
 
 /// What a change did, for its report.
@@ -226,6 +244,7 @@ fn report(out: Out, reply: &WriteReply, deed: &Deed, waited: Option<&AwaitRevisi
                 ("differences".to_owned(), json!(reply.differences)),
                 ("has_more_differences".to_owned(), json!(reply.has_more_differences)),
                 ("guard".to_owned(), json!(reply.guard)),
+                ("stopped".to_owned(), json!(reply.stopped)),
             ]);
         }
         out.json(deed.schema, &object)?;
@@ -240,6 +259,7 @@ fn report(out: Out, reply: &WriteReply, deed: &Deed, waited: Option<&AwaitRevisi
     if let Some(guard) = &reply.guard {
         output::note(&format!("open-relay guard: {}", posthouse_client::history::guard_words(guard)));
     }
+    note_stopped(reply.stopped.as_ref());
     if out.format == Format::Name && deed.extra.contains_key("name") {
         let name = deed.extra.get("name").and_then(Value::as_str).unwrap_or_default();
         output::text(&format!("{name}\n"))?;

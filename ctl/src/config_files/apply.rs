@@ -20,7 +20,7 @@ use super::{read, secrets, show, size};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
-use crate::mutation::{Deed, WriteFlags, finish, gains_table};
+use crate::mutation::{Deed, WriteFlags, finish, gains_table, note_stopped};
 use crate::output::{self, Format};
 
 /// The files.
@@ -83,7 +83,7 @@ pub(crate) struct ApplyArgs {
 pub(crate) async fn diff(args: DiffArgs, console: &Console) -> Result<Exit, Failure> {
     let options = Options { prune: args.files.prune, write: WriteOptions::default() };
     let Compared { mut client, cluster, mut plan } = compare(&args.files, &options, console).await?;
-    let tried = trial::run(&mut client, console, &mut plan).await?;
+    let tried = trial::run(&mut client, console, &mut plan, true).await?;
     show::find_last_use(&mut client, &mut plan).await;
     print_plan("diff", &args.files, console, &cluster, &plan, &tried)?;
     Ok(if plan.objects.is_empty() { Exit::Done } else { Exit::No })
@@ -119,6 +119,7 @@ fn print_plan(
     if console.out.format.is_json() {
         let mut object = show::json(plan, tried);
         object.insert("revision".to_owned(), cluster.revision.into());
+        object.insert("stopped".to_owned(), serde_json::json!(tried.stopped));
         console.out.json(schema, &object)?;
         return Ok(());
     }
@@ -138,6 +139,7 @@ fn print_plan(
         output::text(&format!("{}\n{}{next}\n", show::text(plan), show::counts(plan)))?;
     }
     tried.warnings.iter().for_each(|warning| output::note(&format!("warning  {warning}")));
+    note_stopped(tried.stopped.as_ref());
     for (id, Problem { code, message, cause, fix, .. }) in &tried.refused {
         output::note(&format!("would be refused: {}\n  {code}  {message}\n  Why  {cause}\n  Fix  {fix}", called(id)));
     }
@@ -163,7 +165,7 @@ pub(crate) async fn run(args: ApplyArgs, console: &Console) -> Result<u8, Failur
     let Compared { mut client, cluster, mut plan } = compare(&args.files, &options, console).await?;
     check_revision(args.write.if_revision, &cluster)?;
     secrets::refuse(&plan.missing)?;
-    let tried = trial::run(&mut client, console, &mut plan).await?;
+    let tried = trial::run(&mut client, console, &mut plan, args.write.dry_run).await?;
     refuse(&plan, &tried)?;
     if args.atomic {
         as_one_revision(&mut client, &plan, true).await?;

@@ -74,7 +74,7 @@ pub(crate) async fn run(
     let cluster = cluster::read(&mut client).await?;
     check_revision(args.write.if_revision, &cluster)?;
     let mut plan = plan(&header, &then, wanted, &cluster, WriteOptions { if_revision: None, ..write })?;
-    let tried = trial::run(&mut client, console, &mut plan).await?;
+    let tried = trial::run(&mut client, console, &mut plan, args.write.dry_run).await?;
     refuse(&plan, &tried)?;
     let mut deed = Deed::new("backup-restore", "backup", &args.only.join(","), "restored");
     deed.object = args.only.join(", ");
@@ -85,6 +85,7 @@ pub(crate) async fn run(
         let mut reply = Made::default().written;
         (reply.revision, reply.dry_run, reply.changed) = (cluster.revision, args.write.dry_run, !plan.steps.is_empty());
         (reply.warnings, reply.gains) = (tried.warnings, tried.gains);
+        reply.stopped = tried.stopped;
         return finish_unchanged(console, reply, &deed);
     }
     confirm(console, "restoring this", &plan, &tried)?;

@@ -10,7 +10,8 @@ use posthouse_import::configuration::plan::{Plan, Step};
 use posthouse_policy::advice::WarningKind;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{
-    ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult, Problem, RelayGain, WriteReply,
+    ChangeConfigurationReply, ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult, Problem,
+    RelayGain, StoppedDevices, WriteReply,
 };
 use prost::Message;
 
@@ -34,23 +35,30 @@ pub(super) struct Tried {
     pub(super) outdated_warnings: Vec<String>,
     /// Addresses that may relay afterwards.
     pub(super) gains: Vec<RelayGain>,
+    pub(super) stopped: Option<StoppedDevices>,
 }
 
 /// Tries the steps of a plan, puts them into an order that works, and removes those that would change nothing.
+/// `names_devices` also asks whom the plan would stop.
 ///
 /// # Errors
 /// When the cluster does not answer, or is too old for this.
-pub(super) async fn run(client: &mut Client, console: &Console, plan: &mut Plan) -> Result<Tried, Failure> {
+pub(super) async fn run(
+    client: &mut Client,
+    console: &Console,
+    plan: &mut Plan,
+    names_devices: bool,
+) -> Result<Tried, Failure> {
     let patience = STEP_TIME.saturating_mul(u32::try_from(plan.steps.len()).unwrap_or(u32::MAX));
     client.set_timeout(console.global.timeout.saturating_add(patience));
     let mut fewest = usize::MAX;
-    let (results, outdated_warnings) = loop {
-        let (results, outdated_warnings) = ask(client, &plan.steps).await?;
+    let (results, reply) = loop {
+        let (results, reply) = ask(client, &plan.steps, names_devices).await?;
         let is_refused =
             |result: &Option<ConfigurationChangeResult>| result.as_ref().is_some_and(|result| result.problem.is_some());
         let refused = results.iter().filter(|result| is_refused(result)).count();
         if refused == 0 || refused >= fewest {
-            break (results, outdated_warnings);
+            break (results, reply);
         }
         fewest = refused;
         // A later change may make room for a refused one, as when a range moves to another connector. So these go last.
@@ -59,14 +67,15 @@ pub(super) async fn run(client: &mut Client, console: &Console, plan: &mut Plan)
         plan.steps = first.into_iter().chain(last).map(|(step, _)| step).collect();
     };
     client.set_timeout(console.global.timeout);
-    Ok(Tried { outdated_warnings, ..settle(plan, results) })
+    Ok(Tried { outdated_warnings: reply.outdated_warnings, stopped: reply.stopped, ..settle(plan, results) })
 }
 
-/// The result of each step; `None` for ranges that were too many to be tried. Also the outdated warnings.
+/// The result of each step; `None` for ranges that were too many to be tried. Also the rest of the reply.
 async fn ask(
     client: &mut Client,
     steps: &[Step],
-) -> Result<(Vec<Option<ConfigurationChangeResult>>, Vec<String>), Failure> {
+    names_devices: bool,
+) -> Result<(Vec<Option<ConfigurationChangeResult>>, ChangeConfigurationReply), Failure> {
     let mut size = 0;
     let mut changes = Vec::new();
     let is_tried: Vec<bool> = steps
@@ -82,15 +91,15 @@ async fn ask(
         })
         .collect();
     if changes.is_empty() {
-        return Ok((vec![None; steps.len()], Vec::new()));
+        return Ok((vec![None; steps.len()], ChangeConfigurationReply::default()));
     }
     let connectors: BTreeSet<&Id> = steps.iter().map(|step| &step.id).filter(|id| id.0 == Kind::Connector).collect();
     let share_revisions = connectors.len() >= SHARING_CONNECTORS_MIN;
-    let request = ChangeConfigurationRequest { changes, dry_run: true, share_revisions, ..Default::default() };
-    let reply = client.read(rpc::ChangeConfiguration, &request).await?;
-    let mut results = reply.results.into_iter();
+    let request = ChangeConfigurationRequest { changes, dry_run: true, share_revisions, names_devices, atomic: false };
+    let mut reply = client.read(rpc::ChangeConfiguration, &request).await?;
+    let mut results = std::mem::take(&mut reply.results).into_iter();
     let results = is_tried.into_iter().map(|is_tried| if is_tried { results.next() } else { None }).collect();
-    Ok((results, reply.outdated_warnings))
+    Ok((results, reply))
 }
 
 fn settle(plan: &mut Plan, results: Vec<Option<ConfigurationChangeResult>>) -> Tried {

@@ -20,6 +20,7 @@ pub mod setting_flags;
 pub mod setting_values;
 pub mod shortcuts;
 pub mod status;
+pub mod stopped;
 pub mod time_zone;
 pub mod words;
 

@@ -12,7 +12,7 @@ use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use posthouse_client::advice;
 use posthouse_client::parse::{self, Expiry};
-use posthouse_client::range_list;
+use posthouse_client::{range_list, stopped};
 use posthouse_policy::advice::{WarningKind, command};
 use posthouse_policy::state::HISTORY_OBJECTS_MAX;
 use posthouse_proto::rpc;
@@ -252,6 +252,7 @@ fn add_up(written: &mut WriteReply, reply: WriteReply) {
         }
     }
     advice::set(written, warnings);
+    stopped::add(&mut written.stopped, reply.stopped);
 }
 
 /// Tries the changes of a long list on a copy of the cluster's state, so that the list is added whole or not at all.
@@ -263,6 +264,7 @@ async fn try_all(
     client: &mut Client,
     console: &Console,
     requests: impl Iterator<Item = AddAllowlistEntriesRequest>,
+    names_devices: bool,
 ) -> Result<WriteReply, Failure> {
     let mut tried = WriteReply::default();
     let mut changes = requests
@@ -272,12 +274,15 @@ async fn try_all(
         let request = ChangeConfigurationRequest {
             changes: changes.by_ref().take(TRIED_MAX).collect(),
             dry_run: true,
+            names_devices,
             ..Default::default()
         };
         client.set_timeout(console.global.timeout.max(TRIAL_TIME));
         let reply = client.read(rpc::ChangeConfiguration, &request).await;
         client.set_timeout(console.global.timeout);
-        for ConfigurationChangeResult { write, problem } in reply?.results {
+        let reply = reply?;
+        stopped::add(&mut tried.stopped, reply.stopped);
+        for ConfigurationChangeResult { write, problem } in reply.results {
             if let Some(problem) = problem {
                 return Err(Failure::of(problem));
             }
@@ -341,7 +346,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
     let mut written = WriteReply::default();
     if ranges.len() > batch_size {
         let requests = ranges.chunks(batch_size).enumerate().map(|(index, batch)| request(batch, index == 0));
-        written = match try_all(&mut client, console, requests).await {
+        written = match try_all(&mut client, console, requests, args.write.dry_run).await {
             Ok(tried) => tried,
             // An older node cannot try it.
             Err(failure) if failure.is_unknown_call() && !args.write.dry_run => WriteReply::default(),
@@ -352,7 +357,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
     }
     if ranges.len() > TRIED_MAX * batch_size {
         let sum = whole_list::guard(&mut client, &args.connector, &ranges, args.accept_risk).await?;
-        let mut reply = written.clone();
+        let mut reply = WriteReply { stopped: None, ..written.clone() };
         advice::set(&mut reply, sum.iter().map(advice::warning_out));
         add_up(&mut written, reply);
     }

@@ -228,6 +228,7 @@ async fn change(
             sum.changed |= reply.changed;
             sum.gains.extend(reply.gains);
             sum.warnings.extend(reply.warnings);
+            posthouse_client::stopped::add(&mut sum.stopped, reply.stopped);
         }
     }
     Ok(sum)

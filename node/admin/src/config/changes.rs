@@ -19,6 +19,7 @@ use crate::problem::{carried, invalid, reject};
 use crate::rights::Actor;
 use crate::trial::Trial;
 use crate::write::catch_up::catch_up;
+use crate::write::stopped::stopped_devices;
 use crate::write::{MERGE_ATTEMPTS, MERGE_PAUSE, write, write_by_name};
 
 /// Changes of one revision. No other change of the cluster is applied meanwhile.
@@ -50,8 +51,9 @@ pub(crate) async fn change(
         let write = Some(change_atomically(context, &actor, request).await?);
         return Ok(v1::ChangeConfigurationReply { write, ..Default::default() });
     }
+    let before = context.view();
     if request.dry_run {
-        actor.trial = Some(Arc::new(Trial::new(context.view())));
+        actor.trial = Some(Arc::new(Trial::new(Arc::clone(&before))));
     }
     let mut results = Vec::with_capacity(request.changes.len());
     let mut about_state = BTreeSet::new();
@@ -101,7 +103,11 @@ pub(crate) async fn change(
         let warnings = advice::of_change(write).into_iter();
         advice::set(write, warnings.filter(|warning| !outdated_warnings.contains(&advice::sentence(warning))));
     }
-    Ok(v1::ChangeConfigurationReply { results, outdated_warnings, write: None })
+    let mut stopped = None;
+    if request.dry_run && request.names_devices {
+        stopped = stopped_devices(context, before, actor.view(context).state.clone()).await;
+    }
+    Ok(v1::ChangeConfigurationReply { results, outdated_warnings, write: None, stopped })
 }
 
 /// Tries the changes on a copy, and then makes one revision of those that changed something.
@@ -136,7 +142,8 @@ async fn change_atomically(
         change: command.change,
         if_revision: command.if_revision.filter(|revision| *revision <= view.revision),
     });
-    let options = v1::WriteOptions { reason, accept_risk, dry_run, ..Default::default() };
+    let names_devices = request.names_devices;
+    let options = v1::WriteOptions { reason, accept_risk, dry_run, names_devices, ..Default::default() };
     let mut reply = write(context, actor, Some(options), Change::Atomic { changes: changes.collect() }, vec![]).await?;
     let own = advice::of_change(&reply);
     advice::set(&mut reply, warnings.into_iter().chain(own));

@@ -405,3 +405,31 @@ async fn a_public_address_that_was_never_seen_is_a_warning() {
     }
     site.member.stop().await;
 }
+
+/// Version 0.4.0 records only the connector of a message, and whether it went outside.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_names_devices_of_old_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let site = Site::start(dir.path()).await;
+    site.connector("printers", true, &["172.16.1.0/28"]).await;
+    for (address, days_ago, is_outside) in [("172.16.1.1", 0, true), ("172.16.1.2", 0, false), ("172.16.1.3", 31, true)]
+    {
+        let at_ms = now_ms() - days_ago * 86_400_000;
+        let message = LastMessage { at_ms, connector: "printers".to_owned(), ..LastMessage::default() };
+        site.member.context.journal.devices.count_message(address.parse().unwrap(), message, is_outside, Vec::new());
+    }
+    let stopped = async |names_devices: bool| {
+        let options = json!({"dry_run": true, "names_devices": names_devices});
+        let body = json!({"connector": {"name": "printers", "rights": []}, "options": options});
+        grpc(&site.channels[&Admin], "PutConnector", &body).await.unwrap()["stopped"].take()
+    };
+    assert!(stopped(false).await.is_null());
+    let found = stopped(true).await;
+    let device = &found["devices"][0];
+    assert_eq!(
+        json!([found["count"], device["address"], device["is_assumed"]]),
+        json!([1, "172.16.1.1", true]),
+        "{found}"
+    );
+    site.member.stop().await;
+}

@@ -6,6 +6,9 @@ pub(crate) mod catch_up;
 pub(crate) mod differences;
 pub(crate) mod public_suffix;
 pub(crate) mod repeated;
+mod replay;
+mod rights_lost;
+pub(crate) mod stopped;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -63,6 +66,7 @@ pub(super) async fn write(
         context.raft.check(&command).map_err(|error| not_committed(&error))?;
     }
     let (mut differences, mut has_more_differences, mut guard) = (Vec::new(), false, None);
+    let mut stopped = None;
     let unchanged = repeated::unchanged(context, &actor.view(context), &command, dry_run).await?;
     let (revision, outcome) = if let Some(trial) = &actor.trial {
         trial.was_dry_run_asked.fetch_or(options.dry_run, Ordering::Relaxed);
@@ -77,7 +81,11 @@ pub(super) async fn write(
         if let Change::AddAllowlistEntries { connector, entries } = &command.change {
             guard = differences::guard_count(&state, connector, entries);
         }
-        (view.revision, outcome)
+        let revision = view.revision;
+        if options.names_devices && matches!(outcome, Outcome::Applied { changed: true, .. }) {
+            stopped = stopped::stopped_devices(context, view, state).await;
+        }
+        (revision, outcome)
     } else {
         let before = context.view();
         let may_silence = matches!(
@@ -104,6 +112,7 @@ pub(super) async fn write(
                 differences,
                 guard,
                 has_more_differences,
+                stopped,
                 ..Default::default()
             };
             advice::set(&mut reply, warnings.iter().map(advice::warning_out));

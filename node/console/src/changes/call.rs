@@ -86,8 +86,13 @@ impl Call {
             Self::Atomic(changes) => {
                 let changes =
                     changes.into_iter().map(|change| v1::ConfigurationChange { change: Some(change) }).collect();
-                let request =
-                    v1::ChangeConfigurationRequest { changes, dry_run: is_review, atomic: true, ..Default::default() };
+                let request = v1::ChangeConfigurationRequest {
+                    changes,
+                    dry_run: is_review,
+                    atomic: true,
+                    names_devices: is_review,
+                    ..Default::default()
+                };
                 let reply = visit.call(rpc::ChangeConfiguration, &request, is_review).await?;
                 // The review of an import shows the differences by object, and not each range as an object.
                 v1::WriteReply {
@@ -203,12 +208,19 @@ async fn in_order(
         v1::ConfigurationChange { change: Some(change) }
     };
     let changes: Vec<_> = changes.into_iter().map(with_options).collect();
-    let runs: &[bool] = if options.is_some_and(|options| options.dry_run) { &[true] } else { &[true, false] };
+    let is_review = options.is_some_and(|options| options.dry_run);
+    let runs: &[bool] = if is_review { &[true] } else { &[true, false] };
     let mut sum = v1::WriteReply::default();
     for &dry_run in runs {
-        let request = v1::ChangeConfigurationRequest { changes: changes.clone(), dry_run, ..Default::default() };
-        sum = v1::WriteReply::default();
-        for result in visit.send(rpc::ChangeConfiguration, &request).await?.results {
+        let request = v1::ChangeConfigurationRequest {
+            changes: changes.clone(),
+            dry_run,
+            names_devices: is_review,
+            ..Default::default()
+        };
+        let reply = visit.send(rpc::ChangeConfiguration, &request).await?;
+        sum = v1::WriteReply { stopped: reply.stopped, ..Default::default() };
+        for result in reply.results {
             if let Some(problem) = result.problem {
                 return Err(Failure::of(Box::new(problem)));
             }

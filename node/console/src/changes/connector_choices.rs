@@ -5,9 +5,7 @@ use posthouse_client::connector::values;
 use posthouse_client::shortcuts::{ANONYMOUS_RELAY, Auth, Policy, Relay, Shortcuts, has, is_anonymous, offers_login};
 use posthouse_policy::connector::AuthMechanism;
 use posthouse_proto::v1;
-use posthouse_proto::words::RelayScope;
 
-use super::connector_use::Demand;
 use crate::failure::Failure;
 use crate::visit::Visit;
 
@@ -126,14 +124,21 @@ fn policy(connector: &v1::Connector, before: &Choices<'_>, after: &Choices<'_>) 
     Ok(policy)
 }
 
-/// What a connector with the `changed` settings demands of devices, and does not demand now.
-pub(super) fn demands(present: &v1::Connector, changed: &v1::Connector) -> Vec<Demand> {
-    let policy = Policy::of(changed, Some(present));
-    let admits = has(&policy.permission_groups, "anonymous_users") || has(&policy.rights, "anonymous:submit");
-    let all = [
-        (Demand::Tls, changed.require_tls()),
-        (Demand::OwnDomains, present.relay() == RelayScope::External && !has(&policy.rights, ANONYMOUS_RELAY)),
-        (Demand::Login, present.relay() != RelayScope::None && !admits),
-    ];
-    all.into_iter().filter_map(|(demand, is_new)| is_new.then_some(demand)).collect()
+/// The change of a connector that makes one stricter choice: `relay`, or else that it requires TLS.
+pub(super) fn stricter(connector: &v1::Connector, relay: Option<&str>) -> Result<v1::Connector, Failure> {
+    let before = Choices::of(connector);
+    let after = match relay {
+        Some(relay) => Choices { relay, ..Choices::of(connector) },
+        None => Choices { offers_tls: true, requires_tls: true, ..Choices::of(connector) },
+    };
+    let Policy { auth_mechanism, permission_groups, rights } = policy(connector, &before, &after)?;
+    let list = |values| Some(v1::StringList { values });
+    Ok(v1::Connector {
+        name: connector.name.clone(),
+        auth_mechanism: list(auth_mechanism),
+        permission_groups: list(permission_groups),
+        rights: list(rights),
+        require_tls: Some(after.requires_tls),
+        ..Default::default()
+    })
 }

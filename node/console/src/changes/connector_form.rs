@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::connector_choices::Choices;
-use super::connector_use::{Demand, Use};
+use super::connector_use::Use;
 use super::plan::Form;
 use crate::failure::Failure;
 use crate::pages::history::latest;
@@ -50,7 +50,7 @@ pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
     let ranges = v1::ListAllowlistEntriesRequest { connector: name.clone(), limit: FEW, ..Default::default() };
     let history = v1::ListAuditRequest { object: format!("connector/{name}"), limit: FEW, ..Default::default() };
     let (used, ranges, history, domains, certificates) = tokio::try_join!(
-        Use::of(visit, name),
+        Use::of(visit, connector),
         visit.ask(rpc::ListAllowlistEntries, &ranges),
         visit.ask(rpc::ListAudit, &history),
         visit.ask(rpc::ListDomains, &v1::ListRequest::default()),
@@ -90,7 +90,7 @@ pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
 impl Facts<'_> {
     fn who(&self, ranges: &v1::ListAllowlistEntriesReply) -> Markup {
         let addresses: Vec<IpAddr> =
-            self.used.devices.iter().filter_map(|sender| sender.device.address.parse().ok()).collect();
+            self.used.devices.iter().filter_map(|device| device.address.parse().ok()).collect();
         let within = |range: RemoteIpRange| addresses.iter().filter(|address| range.contains(**address)).count();
         let served = self.certificates.endpoints.iter().map(|endpoint| (endpoint.port, endpoint.implicit_tls));
         let bound = self.choices.ports.iter().filter_map(|port| Some((port.parse().ok()?, false)));
@@ -114,12 +114,6 @@ impl Facts<'_> {
         }
     }
 
-    /// A label, with the devices that a demand would stop if it `is_new`.
-    fn stopping(&self, label: &str, demand: Demand, is_new: bool) -> Markup {
-        let stopped = self.used.stopped_by(demand).len() as u64;
-        html! { (label) @if is_new && stopped > 0 { " " span.badge.warn { "would stop " (count(stopped, "device")) } } }
-    }
-
     /// The plain field of the setting with the field's name.
     fn direct(&self, field: Field<'_>) -> Markup {
         let setting = editable::<ReceiveConnector>().find(|setting| setting.name == field.name);
@@ -129,13 +123,13 @@ impl Facts<'_> {
 
     fn to_whom(&self, domains: &[v1::Domain]) -> Markup {
         let names = domains.iter().map(|domain| domain.name.as_str()).collect::<Vec<_>>().join(", ");
-        let (relay, choice) = (&self.connector.relay, |word| ["relay", word, self.choices.relay]);
+        let choice = |word| ["relay", word, self.choices.relay];
         html! {
             fieldset {
                 legend.unseen { "To whom" }
                 (radio(self.visit, choice("external"), "Anyone", "Exchange calls this anonymous relay."))
-                (radio(self.visit, choice("internal"), self.stopping("Only your domains", Demand::OwnDomains, relay == "external"), &cut(&names, 120)))
-                (radio(self.visit, choice("none"), self.stopping("Nobody without a login", Demand::Login, relay != "none"), ""))
+                (radio(self.visit, choice("internal"), stopping("Only your domains", self.used.stopped_by_own_domains), &cut(&names, 120)))
+                (radio(self.visit, choice("none"), stopping("Nobody without a login", self.used.stopped_by_login), ""))
                 @if self.choices.relay == "custom" { (radio(self.visit, choice("custom"), "Custom", "The rights under All settings stay as they are.")) }
             }
             div.fields {
@@ -154,7 +148,7 @@ impl Facts<'_> {
         html! { fieldset {
             legend.unseen { "TLS" }
             (tick(self.visit, "offers_tls", "Offer TLS", &hint.unwrap_or_default(), offers_tls))
-            div.under { (tick(self.visit, "requires_tls", self.stopping("Refuse messages without TLS", Demand::Tls, !requires_tls), "", requires_tls)) }
+            div.under { (tick(self.visit, "requires_tls", stopping("Refuse messages without TLS", self.used.stopped_by_tls), "", requires_tls)) }
         } }
     }
 
@@ -210,21 +204,26 @@ impl Facts<'_> {
     }
 
     fn last_days(&self) -> Markup {
-        let devices = |number: usize, did: &str| format!("{} {did}.", count(number as u64, "device"));
-        let stopped = |demand: Demand| devices(self.used.stopped_by(demand).len(), demand.missed());
-        let is_encrypted = self.used.stopped_by(Demand::Tls).is_empty();
-        let held = self.used.devices.iter().filter(|sender| !sender.device.held_by_quota.is_empty()).count();
+        let devices = |number: u64, did: &str| format!("{} {did}.", count(number, "device"));
+        let Use { stopped_by_tls, stopped_by_own_domains, .. } = self.used;
+        let held = self.used.devices.iter().filter(|device| !device.held_by_quota.is_empty()).count() as u64;
         html! { section.card {
             header { h2 { "Its last 30 days" } a href=(url("/messages", &[("connector", &self.connector.name), ("since", "30d")])) { "Messages" } }
             div.pad {
                 (self.used.gaps)
                 ul.checks {
-                    @for words in [devices(self.used.devices.len(), "sent through it"), stopped(Demand::OwnDomains)] { li { (icon("dash")) span { (words) } } }
-                    (check(if is_encrypted { Tone::Good } else { Tone::Warning }, &stopped(Demand::Tls)))
+                    li { (icon("dash")) span { (devices(self.used.devices.len() as u64, "sent through it")) } }
+                    @if stopped_by_own_domains > 0 { li { (icon("dash")) span { (devices(stopped_by_own_domains, "sent to outside addresses")) } } }
+                    @if stopped_by_tls > 0 { (check(Tone::Warning, &devices(stopped_by_tls, "sent without TLS"))) }
                     @if held > 0 { (check(Tone::Warning, &devices(held, "reached the quota"))) }
                 }
             }
             footer { "“Would stop” counts the devices of these 30 days. The review lists them by name." }
         } }
     }
+}
+
+/// The label of a choice, with the number of devices that it would stop.
+fn stopping(label: &str, stopped: u64) -> Markup {
+    html! { (label) @if stopped > 0 { " " span.badge.warn { "would stop " (count(stopped, "device")) } } }
 }

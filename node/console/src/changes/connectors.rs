@@ -1,7 +1,7 @@
 //! Changes of receive connectors.
 
 use clap::ValueEnum;
-use maud::{Markup, html};
+use maud::html;
 use posthouse_client::parse::word;
 use posthouse_client::shortcuts::Template;
 use posthouse_client::words::Tone;
@@ -10,8 +10,7 @@ use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use super::call::Call;
-use super::connector_choices::{demands, settings};
-use super::connector_use::Use;
+use super::connector_choices::settings;
 use super::plan::{Form, Plan};
 use super::ranges::{RANGES_HINT, pasted};
 use crate::failure::Failure;
@@ -74,17 +73,10 @@ pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {
     let (name, command) = (&present.name, Command::new("connector set").argument(&present.name));
     let Edited { message, command, .. } =
         edited_with::<ReceiveConnector, v1::Connector>(visit, &json(&present), command, &settings(visit, &present)?)?;
-    let (verdict, checks) = match demands(&present, &message).as_slice() {
-        [] => (None, Markup::default()),
-        demands => {
-            let (verdict, checks) = Use::of(visit, name).await?.review(demands);
-            (Some(verdict), checks)
-        }
-    };
     let connector = Some(v1::Connector { name: name.clone(), ..message });
     let call = Call::write(rpc::PutConnector, v1::PutConnectorRequest { connector, create: false, options: None });
     let (title, done) = (format!("Change connector {name}"), format!("Connector {name} is changed"));
-    Ok(Plan { verdict, checks, ..Plan::new(title, done, command, call, url("/connector", &[("name", name)])) })
+    Ok(Plan::new(title, done, command, call, url("/connector", &[("name", name)])))
 }
 
 pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {

@@ -21,6 +21,7 @@ use crate::ui::command::Command;
 use crate::ui::forms::{Field, from_setup};
 use crate::ui::parts::{answer, begin, changes, check, differences, gap, guard_check, mark, problem, shape};
 use crate::ui::remedies;
+use crate::ui::stopped::stopped_devices;
 use crate::ui::text::{capital, count, sentence, text};
 use crate::visit::{Page, Visit};
 
@@ -74,7 +75,7 @@ async fn step(visit: &Visit, action: &Action) -> Result<Page, Failure> {
         Err(failure) => return form(visit, action, Some(failure)).await,
     };
 
-    let options = WriteOptions { dry_run: !is_real, ..write_options(visit)? };
+    let options = WriteOptions { dry_run: !is_real, names_devices: !is_real, ..write_options(visit)? };
     let command = plan.command.clone().switch("accept-risk", options.accept_risk).option("reason", &options.reason);
     match plan.call.clone().make(visit, options.clone()).await {
         Ok(outcome) if is_real => Ok(result(visit, plan, &command, &outcome).await),
@@ -188,7 +189,10 @@ fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Mar
             _ if has_done => {},
             Outcome::Written(write, _) if write.changed => {
                 @if let Some(verdict) = &plan.verdict { (verdict) }
-                @else { (answer(Tone::Good, "The cluster would accept this change.", "It was tried on a copy; nothing has changed yet.")) }
+                @else if write.stopped.as_ref().is_none_or(|stopped| stopped.count == 0) {
+                    (answer(Tone::Good, "The cluster would accept this change.", "It was tried on a copy; nothing has changed yet."))
+                }
+                @if let Some(stopped) = &write.stopped { (stopped_devices(stopped)) }
             },
             Outcome::Written(..) => (answer(Tone::Warning, "This would change nothing.", "It is so already.")),
             Outcome::Reset(reply) => (answer(Tone::Good, &format!("This forgets {} of the last day.", count(reply.recipients.into(), "recipient")), "Nothing has changed yet.")),

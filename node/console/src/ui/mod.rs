@@ -10,6 +10,7 @@ pub(crate) mod next_hop;
 pub(crate) mod parts;
 pub(crate) mod remedies;
 pub(crate) mod setting_words;
+pub(crate) mod stopped;
 pub(crate) mod tested;
 pub(crate) mod text;
 pub(crate) mod uploads;

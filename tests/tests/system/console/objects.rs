@@ -223,7 +223,8 @@ fn the_first_device_is_one_change(site: &Site) {
     let result = site.confirm("/change/allow?step=review&address=127.0.60.1&note=Plotter", "new connector devices");
     assert!(!result.has(200, &["is allowed"]).text().contains("listed already"));
     assert!(site.scan("127.0.60.1", "a@partner.example").starts_with("250"));
-    site.confirm(&format!("/change/undo?revision={}", last_change(ctl)), "would accept").has(200, &["is undone"]);
+    site.confirm(&format!("/change/undo?revision={}", last_change(ctl)), "would stop 1 device")
+        .has(200, &["is undone"]);
     assert!(site.scan("127.0.60.1", "a@partner.example").starts_with("550"));
 }
 
