@@ -3,8 +3,8 @@
 use posthouse_client::advice::{remedy_out, warning_out};
 use posthouse_policy::advice::{Remedy, Warning, WarningKind, command};
 use posthouse_proto::v1::{
-    AllowlistEntry, ExplainCandidate, ExplainIpReply, Front, FrontReport, ListAllowlistEntriesReply, QueueSummaryReply,
-    VirtualAddress,
+    AllowlistEntry, ExplainCandidate, ExplainIpReply, Front, FrontReport, ListAllowlistEntriesReply, QueueChangeReply,
+    QueueSummaryReply, VirtualAddress,
 };
 
 use super::*;
@@ -102,9 +102,11 @@ front1  ready        81  0.2.0
 fn the_question_before_a_deletion_has_the_number() {
     let bench = Bench::new();
     bench.fake.says("queue_summary", Ok(QueueSummaryReply { messages: 9, ..QueueSummaryReply::default() }));
+    bench.fake.says("queue_delete", Ok(QueueChangeReply { changed: 9, dry_run: true, ..QueueChangeReply::default() }));
     let shown = bench.answers(80, "NO_COLOR=1", "queue delete --recipient a@x.example", "no\n");
     assert!(shown.contains("deleting 9 messages: they are lost"), "{shown}");
-    assert!(shown.contains("was not confirmed") && bench.fake.asked("queue_delete").is_empty(), "{shown}");
+    assert!(shown.contains("was not confirmed"), "{shown}");
+    assert!(bench.fake.asked("queue_delete").iter().all(|request| request["options"]["dry_run"] == true));
 }
 
 #[test]

@@ -16,6 +16,7 @@ pub mod password_advice;
 pub mod preset;
 pub mod range_list;
 pub mod replies;
+pub mod reviewed;
 pub mod setting_flags;
 pub mod setting_values;
 pub mod shortcuts;

@@ -182,6 +182,8 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
     if !deliver_to.is_empty() {
         needs_new_nodes(console, "--deliver-to").await?;
     }
+    // What fails or is delivered while the question is open is not meant.
+    let until = until.unwrap_or_else(Timestamp::now);
     match work {
         _ if write.dry_run => {}
         Work::ResendDelivered => {
@@ -201,7 +203,7 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
         letters: Some(filter),
         all,
         since_ms: since.map_or(0, Timestamp::as_millisecond),
-        until_ms: until.unwrap_or_else(Timestamp::now).as_millisecond(),
+        until_ms: until.as_millisecond(),
         options: Some(write.options()),
         after: std::collections::HashMap::new(),
         node: on_node,

@@ -8,7 +8,6 @@ mod quarantine;
 mod rules;
 mod view;
 
-use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use clap::builder::NonEmptyStringValueParser;
@@ -18,6 +17,7 @@ use named::{all_are_there, are_all};
 use pages::Messages;
 use posthouse_client::messages::rule_holds;
 use posthouse_client::parse::{age, grouped};
+use posthouse_client::reviewed::{IDS_MAX, Reviewed};
 use posthouse_client::words::elapsed;
 use posthouse_policy::advice::command;
 use posthouse_proto::queue::add_holds;
@@ -369,24 +369,78 @@ async fn change_to(args: FinalArgs, to: String, console: &Console, verb: Verb) -
         // Set also where it is the default, so that the question counts the same messages as the change.
         request.with_aliases = Some(aliases.with_aliases);
     }
-    if let Some((doing, consequence)) = question.filter(|_| !write.dry_run) {
-        let which = how_many(console, &request, is_everything).await?;
-        console.confirm(&format!("{doing} {which}"), &consequence)?;
-    }
-    let mut client = console.client().await?;
+    let named = request.ids.clone();
     let mut sum = QueueChangeReply { dry_run: write.dry_run, ..QueueChangeReply::default() };
+    let mut has_messages = true;
+    if let Some((doing, consequence)) = question.filter(|_| !write.dry_run) {
+        let which = if is_everything { "messages, the whole queue of the cluster" } else { "messages" };
+        if console.asks() {
+            let (count, reviewed) = review(console, &request, verb, &mut sum).await?;
+            console.confirm(&format!("{doing} {} {which}", grouped(count)), &consequence)?;
+            reviewed.limit_queue(&mut request);
+            has_messages = !reviewed.is_empty();
+        } else {
+            let which = if is_everything { "every message of the cluster" } else { which };
+            console.confirm(&format!("{doing} {which}"), &consequence)?;
+        }
+    }
+
+    let mut client = console.client().await?;
+    if has_messages && let Err(failure) = in_pages(&mut client, request, verb, &mut sum).await {
+        // Earlier pages are done.
+        if sum.changed > 0 {
+            print_change(console, verb, &sum)?;
+        }
+        return Err(failure);
+    }
+    print_change(console, verb, &sum)?;
+    let found = sum.changed + sum.left;
+    if !are_all(found, &named) {
+        complete_change(&sum.unreachable, &sum.errors, "its messages may have been changed")?;
+    }
+    all_are_there(&mut client, &named, found, &sum.ids).await
+}
+
+/// Counts the messages of a change for its question. `sum` gets what the change will not meet again, because it selects
+/// only the messages that it changes.
+async fn review(
+    console: &Console,
+    request: &QueueRequest,
+    verb: Verb,
+    sum: &mut QueueChangeReply,
+) -> Result<(u64, Reviewed), Failure> {
+    let mut client = console.client().await?;
+    let at = jiff::Timestamp::now();
+    let count = pages::summary(&mut client, request, Duration::MAX).await?.messages;
+    if count > IDS_MAX as u64 {
+        return Ok((count, Reviewed { at, ids: None }));
+    }
+
+    let mut trial = request.clone();
+    trial.options.get_or_insert_default().dry_run = true;
+    let mut tried = QueueChangeReply::default();
+    in_pages(&mut client, trial, verb, &mut tried).await?;
+    let ids = Reviewed::ids_of(&tried).map(<[String]>::to_vec);
+    if ids.is_some() {
+        sum.left = tried.left;
+        sum.unreachable = tried.unreachable;
+    }
+    if tried.changed == 0 {
+        sum.add_spared(tried.spared, tried.spared_addresses);
+    }
+    Ok((tried.changed, Reviewed { at, ids }))
+}
+
+/// Makes or tries a change page by page, and adds the answers to `sum`.
+async fn in_pages(
+    client: &mut Client,
+    mut request: QueueRequest,
+    verb: Verb,
+    sum: &mut QueueChangeReply,
+) -> Result<(), Failure> {
     let (mut progress, mut moved) = (Progress::new(), Instant::now());
     loop {
-        let reply = match ask(&mut client, &request, verb).await {
-            Ok(reply) => reply,
-            Err(failure) => {
-                // Earlier pages are done.
-                if sum.changed > 0 {
-                    print_change(console, verb, &sum)?;
-                }
-                return Err(failure);
-            }
-        };
+        let reply = ask(client, &request, verb).await?;
         sum.changed += reply.changed;
         sum.left += reply.left;
         sum.add_spared(reply.spared, reply.spared_addresses);
@@ -397,7 +451,7 @@ async fn change_to(args: FinalArgs, to: String, console: &Console, verb: Verb) -
         add_holds(&mut sum.held_by_rules, reply.held_by_rules);
         sum.ids.extend(reply.ids);
         paging::add_names(&mut sum.arriving, reply.arriving);
-        sum.unreachable.extend(reply.unreachable);
+        paging::add_names(&mut sum.unreachable, reply.unreachable);
         sum.errors.extend(reply.errors);
         if reply.more.is_empty() {
             break;
@@ -411,22 +465,7 @@ async fn change_to(args: FinalArgs, to: String, console: &Console, verb: Verb) -
         request.after = reply.more;
         progress.say(sum.changed);
     }
-    print_change(console, verb, &sum)?;
-    let found = sum.changed + sum.left;
-    if !are_all(found, &request.ids) {
-        complete_change(&sum.unreachable, &sum.errors, "its messages may have been changed")?;
-    }
-    all_are_there(&mut client, &request.ids, found, &sum.ids).await
-}
-
-/// Describes the messages of a change. They are counted only if a question about them follows.
-async fn how_many(console: &Console, request: &QueueRequest, is_everything: bool) -> Result<String, Failure> {
-    let which = if is_everything { "messages, the whole queue of the cluster" } else { "messages" };
-    if console.global.yes || !io::stdin().is_terminal() {
-        return Ok(if is_everything { "every message of the cluster" } else { which }.to_owned());
-    }
-    let found = pages::summary(&mut console.client().await?, request, Duration::MAX).await?;
-    Ok(format!("{} {which}", grouped(found.messages)))
+    Ok(())
 }
 
 /// Sends the change for the next page of messages to every node.

@@ -34,6 +34,8 @@ pub(super) enum Call {
     ResetQuota(v1::ResetQuotaRequest),
     Queue(Verb, Box<v1::QueueRequest>),
     Resend(Box<v1::MessageResendRequest>),
+    /// A change of messages whose review has found none.
+    NoMessages,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -126,7 +128,7 @@ impl Call {
                 return Ok(Outcome::Reset(v1::ResetQuotaReply { recipients, ..Default::default() }));
             }
             Self::ResetQuota(request) => return visit.send(rpc::ResetQuota, &request).await.map(Outcome::Reset),
-            Self::Queue(..) | Self::Resend(_) => {
+            Self::Queue(..) | Self::Resend(_) | Self::NoMessages => {
                 return self.in_pages(visit, Some(options), is_review).await.map(Outcome::Messages);
             }
         };
@@ -167,6 +169,9 @@ impl Call {
                 _ => return Ok(sum),
             };
             sum.changed += reply.changed;
+            if is_review {
+                sum.ids.extend(reply.ids);
+            }
             sum.left += reply.left;
             sum.awaiting_quorum += reply.awaiting_quorum;
             add_holds(&mut sum.held_by_rules, reply.held_by_rules);

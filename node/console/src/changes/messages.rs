@@ -1,6 +1,8 @@
 //! Changes of messages: those in the queue, kept and quarantined messages, and queue rules.
 
 use jiff::Timestamp;
+use maud::{Markup, html};
+use posthouse_client::reviewed::Reviewed;
 use posthouse_client::words::Tone;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
@@ -53,16 +55,36 @@ fn queue_plan(visit: &Visit, word: &str, id: String) -> Result<Plan, Failure> {
         "" => (format!("the {}", selection.words()), "/queue".to_owned()),
         id => (format!("message {id}"), url("/messages", &[("id", id)])),
     };
-    // What has arrived since the review was not counted in it, and must not be destroyed.
-    let reviewed_ms: Option<i64> = visit.params.parsed("reviewed_at")?;
-    let since_review = reviewed_ms
-        .map(|at_ms| u64::try_from(Timestamp::now().as_millisecond().saturating_sub(at_ms) / 1000).unwrap_or(0));
-    let older_than_secs = since_review
-        .filter(|_| id.is_empty() && !selection.fields.is_empty() && matches!(verb, Verb::Bounce | Verb::Delete));
-    let ids = Some(id).into_iter().filter(|id| !id.is_empty()).collect();
-    let call = Call::Queue(verb, Box::new(v1::QueueRequest { ids, older_than_secs, ..selection.request }));
-    let checks = if warning.is_empty() { maud::Markup::default() } else { check(Tone::Warning, warning) };
-    Ok(Plan { checks, undo, ..Plan::new(format!("{label} {what}"), done.to_owned(), command, call, back) })
+    let ids = if id.is_empty() { Vec::new() } else { vec![id] };
+    let mut request = v1::QueueRequest { ids, ..selection.request };
+    let call = match reviewed(visit)? {
+        Some(reviewed) if reviewed.is_empty() => Call::NoMessages,
+        Some(reviewed) => {
+            reviewed.limit_queue(&mut request);
+            Call::Queue(verb, Box::new(request))
+        }
+        None => Call::Queue(verb, Box::new(request)),
+    };
+    let checks = if warning.is_empty() { Markup::default() } else { check(Tone::Warning, warning) };
+    let plan = Plan::new(format!("{label} {what}"), done.to_owned(), command, call, back);
+    Ok(Plan { checks, undo, details: time_of_review(), ..plan })
+}
+
+/// For the form of a review. It is made before the dry run.
+fn time_of_review() -> Markup {
+    html! { input type="hidden" name="reviewed_at" value=(Timestamp::now().as_millisecond()); }
+}
+
+/// What the review has found, when it is confirmed.
+fn reviewed(visit: &Visit) -> Result<Option<Reviewed>, Failure> {
+    if !visit.is_post || visit.params.text("step") != "apply" {
+        return Ok(None);
+    }
+    let Some(at_ms) = visit.params.parsed("reviewed_at")? else { return Ok(None) };
+    let at = Timestamp::from_millisecond(at_ms)
+        .map_err(|error| Failure::invalid("the time of the review is not valid", error.to_string()))?;
+    let ids = visit.params.exact("reviewed_ids").map(|ids| ids.split_terminator(',').map(str::to_owned).collect());
+    Ok(Some(Reviewed { at, ids }))
 }
 
 /// Sends one kept message again, or all that a search without a subject finds.
@@ -84,11 +106,20 @@ pub(super) async fn resend(visit: &Visit) -> Result<Plan, Failure> {
     };
     let letters =
         Some(v1::LetterFilter { id, sender, recipient, client_ip, status: "kept".to_owned(), ..Default::default() });
-    let call = Call::Resend(Box::new(v1::MessageResendRequest { letters, until_ms: i64::MAX, ..Default::default() }));
+    let mut request = v1::MessageResendRequest { letters, until_ms: i64::MAX, ..Default::default() };
+    let call = match reviewed(visit)? {
+        Some(reviewed) if reviewed.is_empty() => Call::NoMessages,
+        Some(reviewed) => {
+            reviewed.limit_resend(&mut request);
+            Call::Resend(Box::new(request))
+        }
+        None => Call::Resend(Box::new(request)),
+    };
     let checks = check(Tone::Good, "A message goes only to the recipients for which it failed.");
     Ok(Plan {
         checks,
         undo: SENT,
+        details: time_of_review(),
         ..Plan::new(title, "sent again".to_owned(), command.switch("all", is_all), call, back)
     })
 }

@@ -4,6 +4,7 @@ use http::StatusCode;
 use maud::{Markup, html};
 use posthouse_client::advice::{is, of_change};
 use posthouse_client::messages::{messages, rule_holds};
+use posthouse_client::reviewed::Reviewed;
 use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
 use posthouse_proto::problem::code;
@@ -28,7 +29,8 @@ use crate::visit::{Page, Visit};
 /// How long a result waits until every node uses the change, so that the next page shows it on whichever node.
 const NODES_TIMEOUT_MS: u64 = 1500;
 /// The fields that the review has controls for.
-const REVIEW_FIELDS: [&str; 5] = ["step", "reason", "accept_risk", "prefer", "reviewed_plan"];
+const REVIEW_FIELDS: [&str; 7] =
+    ["step", "reason", "accept_risk", "prefer", "reviewed_plan", "reviewed_at", "reviewed_ids"];
 const WITH_FILES: &str = "multipart/form-data";
 /// Proxies refuse longer addresses.
 const QUERY_BYTES_MAX: usize = 4000;
@@ -51,7 +53,7 @@ fn address_for_history(visit: &Visit, action: &Action) -> String {
     let has_secret = !visit.params.files().is_empty()
         || visit.params.iter().any(|(name, value)| is_secret(name) && !value.is_empty());
     let step = if has_secret || visit.params.text("step") == "form" { "form" } else { "review" };
-    let kept = visit.params.iter().filter(|(name, _)| !is_secret(name) && *name != "step");
+    let kept = visit.params.iter().filter(|(name, _)| !is_secret(name) && !["step", "reviewed_ids"].contains(name));
     // Empty fields stay, because they clear a setting.
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(kept).append_pair("step", step).finish();
     if query.len() <= QUERY_BYTES_MAX {
@@ -153,9 +155,9 @@ fn review(
                     input type="hidden" name=(name) value=(value);
                 }
                 @for file in visit.params.files() { input type="hidden" name=(CARRIED) value=(file.carried()); }
-                @if visit.params.exact("reviewed_at").is_none() {
-                    input type="hidden" name="reviewed_at" value=(jiff::Timestamp::now().as_millisecond());
-                }
+                @if let Ok(Outcome::Messages(reply)) = tried { @if let Some(ids) = Reviewed::ids_of(reply) {
+                    input type="hidden" name="reviewed_ids" value=(ids.join(","));
+                } }
                 @if is_at_risk {
                     label.choice { input type="checkbox" name="accept_risk" checked[options.accept_risk] required; span { "Override the open-relay guard. The history records it with my name." } }
                 }
