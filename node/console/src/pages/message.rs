@@ -82,8 +82,8 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), 
     let lines = timeline(message, &queued);
     let of_id = [("id", message.id.as_str())];
     let with_verb = |verb| [("verb", verb), ("id", message.id.as_str())];
-    let (hold, release) = (with_verb("hold"), with_verb("release"));
-    let possible = match (queued.found, queued.held_by.is_empty()) {
+    let [hold, release, bounce, delete] = ["hold", "release", "bounce", "delete"].map(with_verb);
+    let mut possible = match (queued.found, queued.held_by.is_empty()) {
         (true, true) => {
             vec![begin("Retry now", "/change/retry-message", &of_id), begin("Hold", "/change/queue", &hold)]
         }
@@ -91,6 +91,13 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), 
         (false, _) if message.kept => vec![begin("Send again", "/change/resend", &of_id)],
         (false, _) => Vec::new(),
     };
+    if queued.found {
+        // RFC 5321 §6.1: no report is sent to the null reverse-path.
+        if !matches!(message.sender.as_str(), "" | "<>") {
+            possible.push(begin("Return to the sender", "/change/queue", &bounce));
+        }
+        possible.push(begin("Delete", "/change/queue", &delete));
+    }
     let card = html! {
         article.card.detail #message {
             div {
