@@ -27,7 +27,7 @@ const BASE_CHARS_MAX: usize = 58;
 
 pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
     let hint = "may stay empty: the first import becomes the certificate of all connectors, and a renewed certificate \
-                replaces the certificate with the same host names";
+                replaces the old certificate. Another name keeps both";
     let fields = html! { (certificate_fields()) (Field::new("name", "Name", hint).show(visit)) };
     let lead = "Choose one PFX file, or all files from your CA together with the file of the key.".to_owned();
     Ok(Form { button: "Import…", has_files: true, lead, ..Form::new("Import a certificate", fields) })
@@ -52,6 +52,9 @@ pub(super) async fn import(visit: &Visit) -> Result<Plan, Failure> {
         @if let Some(old) = old {
             @let issuer = if old.own_ca { "the cluster's CA" } else { &old.issuer };
             (check(Tone::Warning, &format!("It replaces the certificate for {}, from {issuer}.", old.names.join(", "))))
+            @for lost in old.names.iter().filter(|lost| !old.own_ca && !covers(&new.names, lost) && is_only_one_for(lost, &name, &all)) {
+                (check(Tone::Warning, &format!("No certificate is for {lost} then: devices that check this name fail. To keep both certificates, go back and give this one another name.")))
+            }
         }
         @if let Some(issue) = &for_console {
             @let browser = if host.parse::<IpAddr>().is_ok() { "At an IP address, browsers will warn." } else { "A browser without that CA warns once more." };
@@ -102,18 +105,28 @@ fn users(name: &str, new: &UploadedCertificate, all: &[Certificate]) -> Markup {
 
 /// The name of the certificate that it renews; or `default`, unless that was imported; or its first host name.
 fn usual_name(new: &UploadedCertificate, all: &[Certificate]) -> String {
-    let hosts = |names: &[String]| names.iter().map(|name| name.to_ascii_lowercase()).collect::<BTreeSet<_>>();
-    let mut imported = all.iter().filter(|old| !old.own_ca);
-    if let Some(renewed) = imported.clone().find(|old| !new.names.is_empty() && hosts(&old.names) == hosts(&new.names))
-    {
+    let imported: Vec<&Certificate> = all.iter().filter(|old| !old.own_ca).collect();
+    if let Some(renewed) = renewed(&new.names, &imported) {
         return renewed.name.clone();
     }
-    if !imported.any(|old| old.name == DEFAULT) {
+    if imported.iter().all(|old| old.name != DEFAULT) {
         return DEFAULT.to_owned();
     }
     let host = new.names.first().map_or("imported", String::as_str).chars().take(BASE_CHARS_MAX);
     let base: String = host.map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
     free_name(base.trim_matches('-'), all)
+}
+
+/// The certificate that one for these host `names` renews. CAs add and drop names at a renewal.
+fn renewed<'a>(names: &[String], imported: &[&'a Certificate]) -> Option<&'a Certificate> {
+    let hosts = |names: &[String]| names.iter().map(|name| name.to_ascii_lowercase()).collect::<BTreeSet<_>>();
+    // Beside `default`, no device would get a certificate for its names.
+    let is_renewed = |old: &&Certificate| {
+        old.names.iter().any(|host| covers(names, host))
+            || old.name == DEFAULT && !names.is_empty() && names.iter().all(|host| covers(&old.names, host))
+    };
+    let all = imported.iter().copied().filter(is_renewed);
+    all.max_by_key(|old| (hosts(&old.names) == hosts(names), old.name == DEFAULT))
 }
 
 fn free_name(base: &str, all: &[Certificate]) -> String {

@@ -36,6 +36,7 @@ fn exports_and_certificates_are_uploaded() {
         bad_exports_are_refused,
         bad_certificates_are_refused,
         devices_get_the_imported_certificate,
+        a_renewal_with_other_names_replaces,
     }
 }
 
@@ -238,4 +239,21 @@ fn devices_get_the_imported_certificate(site: &Site) {
     site.confirm(CERTIFICATE, &review, &[]).has(409, &["has changed"]);
     site.admin.post("/change/delete-certificate", &[("step", "apply"), ("name", "branch-example")]).has(200, &[]);
     assert!(!site.cluster.ctl.says("tls list", 0, &["console"]).contains("branch"));
+}
+
+fn a_renewal_with_other_names_replaces(site: &Site) {
+    site.certificate("more", "smtp.corp.example,DNS:www.smtp.corp.example");
+    site.certificate("fewer", "smtp.corp.example");
+    for (name, loses_name) in [("more", false), ("fewer", true)] {
+        let review = site.review_certificate(&format!("{name}.pem {name}.key"), "");
+        review.has(200, &["Import certificate default", "It replaces the certificate"]);
+        assert_eq!(review.text().contains("No certificate is for www.smtp.corp.example"), loses_name);
+        site.confirm(CERTIFICATE, &review, &[]).has(200, &["default is imported"]);
+        assert!(site.serves(name));
+    }
+
+    let files = ["one.pem", "one.key"].map(|name| site.cluster.path().join(name));
+    let review = site.admin.upload(CERTIFICATE, &[("step", "review"), ("name", "spare")], &files);
+    site.confirm(CERTIFICATE, &review, &[]).has(200, &["spare is imported"]);
+    site.admin.get("/certificates").has(200, &["No client by name"]);
 }

@@ -7,6 +7,7 @@ use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Certificate};
 
 use crate::failure::Failure;
+use crate::pages::clients::server::covers;
 use crate::ui::command::Command;
 use crate::ui::list::{Cell, List};
 use crate::ui::parts::{answer, begin, changes};
@@ -27,7 +28,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
         file: "certificates.csv",
         title: "Certificates of the cluster",
         headings: &["Name", "Host names", "Issuer", "Valid until", "State", "Used for", "_Changes"],
-        rows: all.iter().map(|certificate| row(visit, certificate)).collect(),
+        rows: all.iter().map(|certificate| row(visit, certificate, &all)).collect(),
         empty: "There is no certificate, so no connector can offer TLS.",
     };
     let import = changes(visit, "", &[begin("Import a certificate", "/change/import-certificate", &[])]);
@@ -78,10 +79,16 @@ fn state(certificate: &Certificate) -> (Tone, &'static str) {
     }
 }
 
-fn row(visit: &Visit, certificate: &Certificate) -> Vec<Cell> {
+fn row(visit: &Visit, certificate: &Certificate, all: &[Certificate]) -> Vec<Cell> {
     let Certificate { name, connectors, routes, not_after, .. } = certificate;
-    let clients =
-        if name == DEFAULT { "All clients, unless another certificate fits" } else { "Clients that ask for its names" };
+    let is_in_default = |host: &String| all.iter().any(|other| other.name == DEFAULT && covers(&other.names, host));
+    let clients = if name == DEFAULT {
+        "All clients, unless another certificate fits"
+    } else if certificate.names.iter().all(is_in_default) {
+        "No client by name: they get certificate default"
+    } else {
+        "Clients that ask for its names"
+    };
     let mut users = vec![clients.to_owned()];
     users.extend(connectors.iter().map(|name| format!("connector {name}")));
     users.extend(routes.iter().map(|name| format!("route {name}")));
