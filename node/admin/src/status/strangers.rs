@@ -17,13 +17,22 @@ use crate::risk_words::{mail_risk, start_node};
 pub(crate) fn explain(warning: Warning, name: &str, stranger: Option<&Stranger>, has_quorum: bool) -> Warning {
     let cause = match stranger {
         None => {
-            return warning.remedy(format!("to see why, on {name}"), command!("sudo systemctl status posthouse-node"));
+            let warning =
+                warning.remedy(format!("to see why, on {name}"), command!("sudo systemctl status posthouse-node"));
+            return if has_quorum { with_replacement(warning, name) } else { warning };
         }
         Some(Stranger::OtherCluster(_)) => return warning.because("a node of another cluster answers there"),
         Some(Stranger::OtherDisk) if has_quorum => format!("a disk of {name} that was replaced runs there"),
         Some(Stranger::OtherDisk) => format!("{name} runs there with another disk than this node has on record"),
     };
     warning.because(cause).remedy(format!("on {name}"), command!("sudo posthousectl status"))
+}
+
+/// Adds the commands that replace the node `name`. They need a quorum.
+fn with_replacement(warning: Warning, name: &str) -> Warning {
+    warning
+        .remedy("if its machine is lost for good", command!("posthousectl cluster join-token create"))
+        .remedy("then, on a new machine", command!("sudo posthouse setup --join TOKEN --replaces", name))
 }
 
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {

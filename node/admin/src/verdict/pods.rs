@@ -12,6 +12,14 @@ pub(super) fn adapt(warnings: &mut [Warning]) {
 /// Replaces the commands of systemd. A node of the chart has the name of its pod.
 fn reword(warning: &mut Warning) {
     let pod = warning.name_of("node").unwrap_or("POD").to_owned();
+    // A pod with an empty volume joins by itself.
+    let is_of_setup = |remedy: &Remedy| {
+        remedy.command.iter().flat_map(|command| command.arguments()).take(3).eq(["sudo", "posthouse", "setup"])
+    };
+    if warning.remedies.iter().any(is_of_setup) {
+        let token = Some(command!("posthousectl cluster join-token create"));
+        warning.remedies.retain(|remedy| !is_of_setup(remedy) && remedy.command != token);
+    }
     for remedy in &mut warning.remedies {
         let arguments = remedy.command.iter().flat_map(|command| command.arguments()).collect::<Vec<_>>();
         *remedy = match arguments[..] {
@@ -33,6 +41,8 @@ mod tests {
         let mut warning = Warning::remark("posthouse-0 does not answer")
             .about("node", "posthouse-0")
             .remedy("on posthouse-0", command!("sudo systemctl start posthouse-node"))
+            .remedy("", command!("posthousectl cluster join-token create"))
+            .remedy("", command!("sudo posthouse setup --join TOKEN --replaces posthouse-0"))
             .remedy("", command!("posthousectl status"));
         reword(&mut warning);
         let expected = "to see why the pod does not run: kubectl describe pod posthouse-0; posthousectl status";
