@@ -1,5 +1,6 @@
 //! The queue: what waits by domain and why, then the messages, the rules and the quarantine.
 
+use jiff::Timestamp;
 use maud::{Markup, html};
 use posthouse_client::messages::{hop_error, messages, recipients, sender};
 use posthouse_client::parse::grouped;
@@ -170,12 +171,15 @@ fn changes_of(visit: &Visit, selection: &Selection<'_>) -> Markup {
 
 fn message(message: &QueuedMessage) -> Markup {
     let tone = if matches!(message.state(), QueueState::Retry | QueueState::Held) { Tone::Warning } else { Tone::Good };
+    // A message that is ready may be kept back for its next hop.
+    let is_ahead = message.next_attempt_at.parse().is_ok_and(|at: Timestamp| at > Timestamp::now());
+    let has_next_attempt = message.state() == QueueState::Retry || message.state() == QueueState::Ready && is_ahead;
     html! {
         th scope="row" { a href=(url("/messages", &[("id", &message.id)])) { (when(&message.received_at)) span.unseen { ", message " (message.id) } } }
         td { (short(sender(&message.sender))) }
         td { (short(&recipients(&message.recipients))) }
         td { (badge(tone, if message.state() == QueueState::Retry { "deferred" } else { &message.state })) }
-        td { @if message.state() == QueueState::Retry { (when(&message.next_attempt_at)) } }
+        td { @if has_next_attempt { (when(&message.next_attempt_at)) } }
         td { (short(&hop_error(&message.last_error))) }
     }
 }

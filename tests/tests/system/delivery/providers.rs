@@ -8,10 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::dialog::Dialog;
+use posthouse_tests::clients::visitor::CONSOLE;
 use posthouse_tests::cluster::free_port;
 use posthouse_tests::servers::provider::Provider;
 use posthouse_tests::tools::Clocks;
-use posthouse_tests::{TestCluster, until};
+use posthouse_tests::{TestCluster, needs, until};
 
 const SOON: Duration = Duration::from_secs(60);
 const EHLO: &str = "250-provider.example\r\n250-PIPELINING\r\n250-SIZE 20000\r\n250 8BITMIME";
@@ -86,7 +87,8 @@ fn connections_adapt_to_what_a_provider_takes() {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn quotas_and_wrong_senders_lose_nothing() {
-    let cluster = TestCluster::start();
+    needs!("curl");
+    let cluster = TestCluster::start_with(CONSOLE);
     cluster.make_no_copies();
     let (node, addr, is_used_up) = (cluster.nodes[0].smtp, local(), Arc::new(AtomicBool::new(true)));
     let quota = Arc::clone(&is_used_up);
@@ -126,6 +128,12 @@ fn quotas_and_wrong_senders_lose_nothing() {
         (shown.contains("daily quota is used up") && shown.contains(" in 15m")).then_some(id)
     });
     cluster.ctl.says(&format!("queue list --id {untried}"), 0, &[" in 15m"]);
+    let page = cluster.invited("anna", "viewer").get("/queue?domain=quota.example");
+    assert!(
+        !page.all(r"Ready\s*</span>\s*</td>\s*<td[^>]*>\s*(<time)").is_empty(),
+        "the console has the time too: {}",
+        page.text()
+    );
     // Three recipients, and what was under way. A delay notification needs no attempt.
     assert!(provider.offered().len() <= 4, "{:?}", provider.offered());
 
