@@ -14,6 +14,7 @@ mod printed_commands;
 mod proxies;
 mod reports;
 mod requests;
+mod reviews;
 mod rights;
 mod search;
 mod secrets;
