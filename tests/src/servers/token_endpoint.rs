@@ -38,6 +38,8 @@ struct Shared {
     /// The only valid refresh token, if each one is replaced at its use. Empty after another one was used: then the
     /// user would have to sign in again (RFC 9700 §4.14.2).
     refresh_token: Option<String>,
+    /// The only valid client secret; `None`: any.
+    client_secret: Option<String>,
 }
 
 impl TokenEndpoint {
@@ -54,6 +56,7 @@ impl TokenEndpoint {
             requests: Vec::new(),
             tokens: BTreeMap::new(),
             refresh_token: None,
+            client_secret: None,
         }));
         let endpoint = Self { shared, addr: listener.local_addr().unwrap() };
         let (running, tls) = (endpoint.clone(), tls.clone());
@@ -79,6 +82,11 @@ impl TokenEndpoint {
     /// Accepts each refresh token once, and gives the next one. This is the first.
     pub fn replace_refresh_tokens(&self, first: &str) {
         self.lock().refresh_token = Some(first.to_owned());
+    }
+
+    /// Refuses every other client secret from now on.
+    pub fn accept_only(&self, client_secret: &str) {
+        self.lock().client_secret = Some(client_secret.to_owned());
     }
 
     /// Refuses with an error of RFC 6749 §5.2.
@@ -126,6 +134,9 @@ impl TokenEndpoint {
             Answers::Other { status, header, body } => (status, header, body),
             Answers::Token { expires_in } => {
                 let mut shared = self.lock();
+                if shared.client_secret.as_ref().is_some_and(|valid| form.get("client_secret") != Some(valid)) {
+                    return reply(stream, 401, "", r#"{"error":"invalid_client"}"#);
+                }
                 let next = shared.requests.len();
                 let refreshed = match &mut shared.refresh_token {
                     Some(valid) if form.get("refresh_token") == Some(valid) => {

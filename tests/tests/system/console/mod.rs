@@ -21,4 +21,5 @@ mod secrets;
 mod setup;
 mod sign_in;
 pub(crate) mod site;
+mod upkeep;
 mod uploads;
