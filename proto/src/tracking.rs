@@ -88,6 +88,10 @@ fn join(mut parts: Vec<TracedMessage>) -> Option<TracedMessage> {
             (whole.status, whole.held_by) = (part.status, part.held_by);
         }
         whole.kept |= part.kept;
+        // A node before 0.5.0 leaves the name out.
+        if whole.helo.is_empty() {
+            whole.helo = part.helo;
+        }
     }
     // Here, because nodes before 0.4.0 send only the number.
     whole.internal_id_text = whole.internal_id.to_string();

@@ -323,7 +323,7 @@ fn fields(message: &TracedMessage, event: &TraceEvent) -> [String; 30] {
     [
         event.time.clone(),
         only(received, &message.client_ip),
-        only(!received && !hop.is_empty(), node),
+        if received { message.helo.clone() } else { only(!hop.is_empty(), node) },
         text(address),
         if received || hop.is_empty() {
             node.clone()
@@ -370,6 +370,7 @@ mod tests {
             internal_id: 77,
             message_id: "<m@corp.example>".into(),
             client_ip: "10.1.2.3".into(),
+            helo: "mfp-hall".into(),
             connector: "scanners".into(),
             sender: "scan@corp.example".into(),
             recipients: vec!["a@p.example".into(), "b@p.example".into()],
@@ -404,6 +405,7 @@ mod tests {
             ("event-id", "RECEIVE"),
             ("source", "SMTP"),
             ("client-ip", "10.1.2.3"),
+            ("client-hostname", "mfp-hall"),
             ("original-client-ip", "10.1.2.3"),
             ("server-hostname", "n1"),
             ("source-context", "9C1E"),

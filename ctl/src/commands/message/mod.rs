@@ -314,9 +314,12 @@ fn details(message: &TracedMessage) -> String {
     fact("time zone", &posthouse_client::time_zone::name());
     fact("size", &size(message.size));
     let mut client = message.client_ip.clone();
-    for (word, value) in
-        [(" through ", &message.front), (", connector ", &message.connector), (", login ", &message.user)]
-    {
+    for (word, value) in [
+        (" through ", &message.front),
+        (", connector ", &message.connector),
+        (", login ", &message.user),
+        (", EHLO ", &message.helo),
+    ] {
         if !value.is_empty() {
             client.push_str(&format!("{word}{value}"));
         }

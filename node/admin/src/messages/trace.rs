@@ -411,6 +411,7 @@ fn trace_out(record: TrackingRecord) -> TracedMessage {
         id: record.id.to_string(),
         message_id: record.message_id,
         client_ip: record.client_ip.to_string(),
+        helo: record.helo,
         connector: record.connector,
         sender: record.sender,
         recipients: record.recipients,

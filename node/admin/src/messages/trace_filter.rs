@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use posthouse_proto::v1::{MessageTraceRequest, TracedMessage};
 use posthouse_storage::journal::DAY_MS;
-use posthouse_storage::spool::{AnyPart, RecipientEnd, TrackingFilter};
+use posthouse_storage::spool::{AnyPart, DevicePart, RecipientEnd, TrackingFilter};
 use tonic::Status;
 
 use crate::context::Context;
@@ -53,11 +53,13 @@ pub(super) async fn narrowed(
     }
     let mut reading = Reading::begin(context, request.this_node_only).await;
     if !device.is_empty() {
-        filter.devices = Some(device_names::having(context, &mut reading, device).await);
+        let by_last_name = device_names::having(context, &mut reading, device.clone()).await;
+        filter.device = Some(DevicePart { part: device, by_last_name });
     }
     if !part.is_empty() {
-        let devices = device_names::having(context, &mut reading, part.clone()).await;
-        filter.text = Some(AnyPart { part, is_for_subjects: !request.without_subjects, devices });
+        let by_last_name = device_names::having(context, &mut reading, part.clone()).await;
+        filter.text =
+            Some(AnyPart { word: DevicePart { part, by_last_name }, is_for_subjects: !request.without_subjects });
     }
     Ok(filter)
 }
@@ -74,6 +76,6 @@ pub(super) fn matches_of_older_node(filter: &TrackingFilter, message: &TracedMes
     let names = [&message.sender, &message.header_sender, &message.user, &message.connector];
     let names = names.into_iter().chain(&message.recipients).chain(originals).map(String::as_str);
     (filter.since_ms.unwrap_or(0)..filter.before_ms.unwrap_or(i64::MAX)).contains(&received.as_millisecond())
-        && filter.devices.as_ref().is_none_or(|wanted| wanted.contains(&device.to_canonical()))
-        && filter.text.as_ref().is_none_or(|text| text.is_in(device, &message.subject, names))
+        && filter.device.as_ref().is_none_or(|wanted| wanted.is_in(device, &message.helo))
+        && filter.text.as_ref().is_none_or(|text| text.is_in(device, &message.helo, &message.subject, names))
 }

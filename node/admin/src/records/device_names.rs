@@ -1,4 +1,5 @@
-//! The names that devices gave last (EHLO). Tracking and reports store only their addresses.
+//! The names that devices gave last (EHLO). Reports store only their addresses, and so does the tracking of nodes
+//! before 0.5.0.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;

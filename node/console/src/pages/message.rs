@@ -115,7 +115,7 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), 
                     div { dt { "To" } dd { (text(&message.recipients.join(", "))) } }
                     div { dt { "Device" } dd {
                         @if is_report(message) { "None: a report of Posthouse" }
-                        @else { a href=(url("/devices", &[("address", &message.client_ip)])) { (message.client_ip) } }
+                        @else { a href=(url("/devices", &[("address", &message.client_ip)])) { (message.client_ip) } " " (text(&message.helo)) }
                     } }
                     div { dt { "Received" } dd { (when(&message.received_at)) } }
                     div { dt { "Size" } dd { (size(message.size)) } }

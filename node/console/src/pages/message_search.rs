@@ -288,9 +288,18 @@ impl Search {
 }
 
 impl Found {
-    /// The name of a message's device, or else its address.
-    pub(super) fn device<'a>(&'a self, message: &'a TracedMessage) -> &'a str {
-        self.device_names.get(&message.client_ip).filter(|name| !name.is_empty()).unwrap_or(&message.client_ip)
+    /// The name that a message's device gave, or else its address. Older records have no name, and another device may
+    /// have the address now.
+    pub(super) fn device(&self, message: &TracedMessage) -> String {
+        if !message.helo.is_empty() {
+            return message.helo.clone();
+        }
+        match self.device_names.get(&message.client_ip) {
+            Some(name) if !name.is_empty() && !message.session_id.is_empty() => {
+                format!("{name} (last name of this address)")
+            }
+            _ => message.client_ip.clone(),
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -251,7 +251,7 @@ pub(crate) async fn csv(visit: &Visit) -> Result<Answer, Failure> {
                 client_ip,
                 connector,
                 &size,
-                found.device(message),
+                &found.device(message),
                 held_by,
             ]));
         }

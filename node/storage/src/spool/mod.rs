@@ -63,8 +63,8 @@ pub use tracking::query::{Tracking, TrackingPage};
 pub use tracking::readdress::{ResendOrder, with_author_of_today};
 pub use tracking::retained::{RESENDS_MAX, RetainedPage, RetainedPosition, RetentionLimits};
 pub use tracking::{
-    AnyPart, EVENTS_PER_MESSAGE_MAX, IdTest, RecipientEnd, TRACKING_RECORDS_MAX, TrackingEvent, TrackingEventKind,
-    TrackingFilter, TrackingLimits, TrackingRecord, TrackingStatus,
+    AnyPart, DevicePart, EVENTS_PER_MESSAGE_MAX, IdTest, RecipientEnd, TRACKING_RECORDS_MAX, TrackingEvent,
+    TrackingEventKind, TrackingFilter, TrackingLimits, TrackingRecord, TrackingStatus,
 };
 pub use write::append::{Append, CHUNK_BYTES};
 pub use write::committer::{SYNC_DELAY_MAX, WRITE_DELAY_MAX};

@@ -49,6 +49,7 @@ fn one_word_finds_everything() {
         a_held_message_is_held,
         hostile_words_stay_text,
         hidden_subjects_are_not_searched,
+        old_mail_keeps_the_name_of_its_device,
         a_list_that_is_cut_goes_on,
         a_known_end_has_no_doubt,
     }
@@ -124,6 +125,20 @@ fn hidden_subjects_are_not_searched(site: &Site) {
     queries.iter().for_each(|query| _ = site.messages(query).has(200, &["0 messages"]));
     site.search("salar").has(200, &["was not found", "does not see subjects"]);
     assert!(!site.search("warehouse").has(200, &["2 messages"]).body.contains("Salaries"));
+}
+
+fn old_mail_keeps_the_name_of_its_device(site: &Site) {
+    for (name, to) in [("mfp-old", "before@advisor.example"), ("laptop-7", "after@advisor.example")] {
+        send(site.cluster.nodes[1].smtp, ["127.0.31.20", name], ["scan@corp.example", to], "Scan");
+    }
+    site.search("mfp-old").has(200, &["is in 1 message", "before@advisor.example"]);
+    site.search("laptop-7").has(200, &["is in 1 device and 1 message", "after@advisor.example"]);
+    // From the journals, and from the queues.
+    for query in ["client-ip=mfp-old", "text=mfp-old&status=held"] {
+        site.messages(query).has(200, &["1 message", "mfp-old"]);
+        let file = site.helpdesk.get(&format!("/messages.csv?{query}"));
+        assert_eq!(file.all(r"(\w+)@advisor.*,mfp-old,"), ["before"], "{}", file.body);
+    }
 }
 
 fn a_list_that_is_cut_goes_on(site: &Site) {

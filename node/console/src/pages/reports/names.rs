@@ -100,7 +100,11 @@ impl Dimension {
         };
         Listing {
             title: format!("Mail by {}", self.by),
-            note: "The list also has names without an accepted message, such as those that were only refused.",
+            note: if is_device {
+                "A row counts an address, and has its last name. Devices that were only refused are listed too."
+            } else {
+                "The list also has names without an accepted message, such as those that were only refused."
+            },
             headings: [self.heading]
                 .into_iter()
                 .chain(is_device.then_some("Address"))

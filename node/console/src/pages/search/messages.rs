@@ -19,7 +19,7 @@ struct Row<'a> {
     title: String,
     to: String,
     from: &'a str,
-    device: &'a str,
+    device: String,
     time: &'a str,
     state: (Tone, &'static str),
 }
@@ -52,7 +52,7 @@ pub(super) fn card(visit: &Visit, search: &Search, found: &Found, rows_max: usiz
                 th scope="row" { a href=(row.address) { (marked(&row.title, word)) } }
                 td data-label="To" { (marked(&row.to, word)) }
                 td data-label="From" { (marked(row.from, word)) }
-                td data-label="Device" { (marked(row.device, word)) }
+                td data-label="Device" { (marked(&row.device, word)) }
                 td { time.muted datetime=(row.time) { (local(row.time, "%-d %b %H:%M")) } }
                 td { (badge(row.state.0, row.state.1)) }
             } } }
@@ -65,7 +65,7 @@ pub(super) fn card(visit: &Visit, search: &Search, found: &Found, rows_max: usiz
 }
 
 impl<'a> Row<'a> {
-    fn of_message(message: &'a TracedMessage, found: &'a Found, word: &str) -> Self {
+    fn of_message(message: &'a TracedMessage, found: &Found, word: &str) -> Self {
         let mut to = message.recipients.clone();
         to.sort_by_cached_key(|recipient| !has(recipient, word));
         Self {
@@ -73,7 +73,7 @@ impl<'a> Row<'a> {
             title: title(message),
             to: recipients(&to),
             from: sender(&message.sender),
-            device: if is_report(message) { "Posthouse" } else { found.device(message) },
+            device: if is_report(message) { "Posthouse".to_owned() } else { found.device(message) },
             time: &message.received_at,
             state: state(message),
         }
@@ -85,7 +85,7 @@ impl<'a> Row<'a> {
             title: refusal_in_words(refusal),
             to: refusal.recipient.clone(),
             from: &refusal.sender,
-            device: if refusal.helo.is_empty() { &refusal.client_ip } else { &refusal.helo },
+            device: if refusal.helo.is_empty() { refusal.client_ip.clone() } else { refusal.helo.clone() },
             time: &refusal.time,
             state: (Tone::Bad, "refused"),
         }
@@ -97,7 +97,7 @@ fn fields_with_word(visit: &Visit, search: &Search, found: &Found) -> Markup {
     let (word, pattern) = (&search.request.text, &format!("*{}*", search.request.text));
     let count = |is: &dyn Fn(&TracedMessage) -> bool| found.messages.iter().filter(|message| is(message)).count();
     let mut fields = vec![
-        ("device", "client-ip", word, count(&|one| has(found.device(one), word) || has(&one.client_ip, word))),
+        ("device", "client-ip", word, count(&|one| has(&found.device(one), word) || has(&one.client_ip, word))),
         ("recipient", "recipient", pattern, count(&|one| one.recipients.iter().any(|to| has(to, word)))),
         ("sender", "sender", pattern, count(&|one| has(&one.sender, word))),
         ("subject", "subject", word, count(&|one| has(&one.decoded_subject, word))),

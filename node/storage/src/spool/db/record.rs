@@ -20,6 +20,8 @@ pub const RECORD_FORMAT: u8 = 1;
 pub const FIRST_EPOCH: u64 = 1;
 /// Bytes of a reply that a record keeps: the longest reply line of RFC 5321 §4.5.3.1.5.
 pub const REPLY_BYTES_MAX: usize = 512;
+/// Bytes of a device's name that a record keeps: the longest domain name of RFC 5321 §4.5.3.1.2.
+const HELO_BYTES_MAX: usize = 255;
 
 /// A complete message as the session passes it to the spool.
 #[derive(Clone, Debug)]
@@ -108,6 +110,9 @@ pub struct MessageRecord {
     pub connector: String,
     /// The SMTP session.
     pub session_id: String,
+    /// The device's name from `EHLO` or `HELO`. Nodes before 0.5.0 ignore it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub helo: String,
     /// The credential that the device used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
@@ -326,6 +331,8 @@ impl MessageRecord {
             last_reply: String::new(),
             is_kept: false,
         };
+        let mut helo = new.helo;
+        helo.truncate(cut(&helo, HELO_BYTES_MAX).len());
         Self {
             id,
             owner,
@@ -346,6 +353,7 @@ impl MessageRecord {
             front: new.front,
             connector: new.connector,
             session_id: new.session_id,
+            helo,
             user: new.user,
             subject: new.subject,
             header_sender: new.header_sender,

@@ -42,8 +42,7 @@ pub struct TrackingFilter {
     /// Part of the `Subject`, in any case.
     pub subject: Option<String>,
     pub text: Option<AnyPart>,
-    /// One of these devices.
-    pub devices: Option<HashSet<IpAddr>>,
+    pub device: Option<DevicePart>,
     /// Only messages that reports count: not the non-delivery reports and alerts of the cluster.
     pub is_counted: bool,
     pub end: Option<RecipientEnd>,
@@ -142,7 +141,7 @@ impl TrackingFilter {
             && self.since_ms.is_none_or(|since| head.received_at_ms >= since)
             && self.before_ms.is_none_or(|before| head.received_at_ms < before)
             && !(self.is_counted && head.session_id.is_empty())
-            && self.devices.as_ref().is_none_or(|wanted| wanted.contains(&head.client_ip.to_canonical()))
+            && self.device.as_ref().is_none_or(|wanted| wanted.is_in(head.client_ip, &head.helo))
             && self.text.as_ref().is_none_or(|text| text.is_in_head(head))
             && self.waiting.as_ref().is_none_or(|test| test.0(id))
     }
@@ -186,18 +185,21 @@ impl TrackingFilter {
 /// A text that may be anywhere in the names and addresses of a message.
 #[derive(Clone, Debug)]
 pub struct AnyPart {
-    /// In lower case.
-    pub part: String,
+    pub word: DevicePart,
     pub is_for_subjects: bool,
-    /// The devices that have it in their name or address. Tracking does not store their names.
-    pub devices: HashSet<IpAddr>,
 }
 
 impl AnyPart {
-    pub fn is_in<'a>(&self, device: IpAddr, subject: &str, mut names: impl Iterator<Item = &'a str>) -> bool {
-        self.devices.contains(&device.to_canonical())
-            || names.any(|name| name.to_lowercase().contains(&self.part))
-            || self.is_for_subjects && subject_has(subject, &self.part)
+    pub fn is_in<'a>(
+        &self,
+        device: IpAddr,
+        helo: &str,
+        subject: &str,
+        mut names: impl Iterator<Item = &'a str>,
+    ) -> bool {
+        self.word.is_in(device, helo)
+            || names.any(|name| name.to_lowercase().contains(&self.word.part))
+            || self.is_for_subjects && subject_has(subject, &self.word.part)
     }
 
     /// A `Message-ID` matches only as a whole, because a short word is in many of them by chance.
@@ -205,13 +207,33 @@ impl AnyPart {
         let addresses = head.recipients.iter().chain(&*head.original_recipients).chain(&*head.discarded);
         let addresses = addresses.chain([&head.sender]).chain(&head.original_sender).map(String::as_str);
         let names = addresses.chain([&*head.header_sender, &*head.connector]).chain(head.user.as_deref());
-        self.is_in(head.client_ip, &head.subject, names)
-            || self.part.contains('@') && bare(&head.message_id).eq_ignore_ascii_case(bare(&self.part))
+        self.is_in(head.client_ip, &head.helo, &head.subject, names)
+            || self.word.part.contains('@') && bare(&head.message_id).eq_ignore_ascii_case(bare(&self.word.part))
     }
 
-    /// As [`TrackingFilter::needle`], unless the device or an encoded subject matches.
+    /// As [`TrackingFilter::needle`], unless the last name of the device or an encoded subject matches.
     pub(super) fn needle(&self) -> String {
-        longest_plain(std::slice::from_ref(&self.part))
+        longest_plain(std::slice::from_ref(&self.word.part))
+    }
+}
+
+/// A text that may be in the address of a device, or in the name that it gave for a message.
+#[derive(Clone, Debug)]
+pub struct DevicePart {
+    /// In lower case.
+    pub part: String,
+    /// The devices that have it in their address or their last name. They stand in if a record has no name.
+    pub by_last_name: HashSet<IpAddr>,
+}
+
+impl DevicePart {
+    #[must_use]
+    pub fn is_in(&self, address: IpAddr, helo: &str) -> bool {
+        let address = address.to_canonical();
+        if helo.is_empty() {
+            return self.by_last_name.contains(&address);
+        }
+        helo.to_lowercase().contains(&self.part) || address.to_string().contains(&self.part)
     }
 }
 

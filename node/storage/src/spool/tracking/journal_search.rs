@@ -148,9 +148,10 @@ impl<'a> JournalSearch<'a> {
                 lower.extend(item.json.iter().map(u8::to_ascii_lowercase));
                 let is_encoded = || memmem::find(&lower, b"=?").is_some();
                 let may_have = |text: &AnyPart| {
+                    let devices = &text.word.by_last_name;
                     self.text_needle.find(&lower).is_some()
                         || text.is_for_subjects && is_encoded()
-                        || !text.devices.is_empty() && client_ip(&lower).is_none_or(|ip| text.devices.contains(&ip))
+                        || !devices.is_empty() && client_ip(&lower).is_none_or(|ip| devices.contains(&ip))
                 };
                 if (filter.ids.is_empty() || filter.ids.contains(&item.id))
                     && ended.as_ref().is_none_or(|ended| ended.contains(&item.id))

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{MessageId, MessageRecord, RecipientState};
 pub(super) use event_detail::EventDetail;
-pub use filter::{AnyPart, IdTest, RecipientEnd, TrackingFilter};
+pub use filter::{AnyPart, DevicePart, IdTest, RecipientEnd, TrackingFilter};
 
 /// Events per message. Further ones are dropped, except those that end the message or a recipient.
 pub const EVENTS_PER_MESSAGE_MAX: u16 = 200;
@@ -61,6 +61,8 @@ pub struct TrackingRecord {
     pub message_id: String,
     /// The device's address.
     pub client_ip: IpAddr,
+    /// The name that the device gave for this message. Empty if a node before 0.5.0 has accepted it.
+    pub helo: String,
     /// The receive connector that accepted it.
     pub connector: String,
     /// The sender; `<>` for the null reverse-path.
@@ -269,6 +271,8 @@ impl TrackingEventKind {
 pub(super) struct TrackingHead<'a> {
     pub(super) message_id: Cow<'a, str>,
     pub(super) client_ip: IpAddr,
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub(super) helo: Cow<'a, str>,
     pub(super) connector: Cow<'a, str>,
     pub(super) sender: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -322,6 +326,7 @@ impl<'a> TrackingHead<'a> {
         Self {
             message_id: record.message_id.as_str().into(),
             client_ip: record.source_addr,
+            helo: record.helo.as_str().into(),
             connector: record.connector.as_str().into(),
             sender: record.reverse_path.text(),
             original_sender: record.original_sender.as_ref().map(ReversePath::text),
@@ -379,6 +384,7 @@ impl<'a> TrackingHead<'a> {
             id,
             message_id: self.message_id.into_owned(),
             client_ip: self.client_ip,
+            helo: self.helo.into_owned(),
             connector: self.connector.into_owned(),
             sender: self.sender,
             recipients: if is_discarded { self.discarded.into_owned() } else { self.recipients },

@@ -97,7 +97,7 @@ impl Spool {
             front: record.front,
             connector: record.connector,
             session_id: record.session_id,
-            helo: String::new(),
+            helo: record.helo,
             user: record.user,
             tls: None,
             subject: record.subject,
