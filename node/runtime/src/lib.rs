@@ -12,6 +12,7 @@ pub mod hosts;
 pub mod interfaces;
 pub mod join_section;
 pub mod log_output;
+pub mod search_words;
 pub mod shared_secret;
 pub mod shutdown;
 pub mod system;

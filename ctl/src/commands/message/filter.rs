@@ -42,7 +42,7 @@ impl TracedFlags {
 /// Filters that only `message trace` has.
 #[derive(Debug, Args)]
 pub(super) struct SearchFlags {
-    /// Any part of an address, subject, device name, login or connector
+    /// Words, each a part of an address, subject, device name, login or connector
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     text: String,
     /// Any part of a device's name (EHLO) or address

@@ -9,6 +9,7 @@ use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, NEVER_MS, St
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::search_words::SearchWords;
 use posthouse_runtime::turns::in_place;
 use tonic::Status;
 
@@ -205,11 +206,8 @@ pub(crate) fn list(
         };
         rest.map(move |found| (name, found))
     });
-    let text = request.text.trim().to_lowercase();
-    let has_text = |entry: &AllowlistEntry| {
-        text.is_empty()
-            || [&entry.note, &entry.owner, &entry.ticket].iter().any(|found| found.to_lowercase().contains(&text))
-    };
+    let words = SearchWords::parse(&request.text);
+    let has_text = |entry: &AllowlistEntry| words.are_in([&entry.note, &entry.owner, &entry.ticket]);
     let mut entries = entries
         .filter(|(_, found)| has_text(&found.value))
         .filter(|(_, found)| address.is_none_or(|address| found.value.range.contains(address)))

@@ -14,6 +14,7 @@ use posthouse_proto::tracking::merge;
 use posthouse_proto::v1::{self, MessageTraceReply, MessageTraceRequest, TracedMessage};
 use posthouse_proto::words::{MessageEvent, MessageStatus};
 use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_runtime::search_words::SearchWords;
 use posthouse_storage::journal::{GapCause, Kind};
 use posthouse_storage::spool::{
     JournalSearch, MessageId, SpoolError, TrackingEventKind, TrackingFilter, TrackingRecord, TrackingStatus,
@@ -89,6 +90,11 @@ async fn trace_any(
         request.since_secs = u64::try_from(now_ms().saturating_sub(since_ms) / 1000).unwrap_or(0) + 60;
     }
     let filter = narrowed(context, &request, messages(context, actor, request.letters.as_ref())?).await?;
+    // An older node would look for a phrase. It gets one word, and its pages are narrowed here.
+    let is_widened = filter.words.len() > 1 && request.in_pages && !view.state.has(Feature::SearchWords);
+    if is_widened {
+        request.text = SearchWords::parse(&request.text).longest().to_owned();
+    }
     let mut reply = if request.this_node_only {
         of_spool(context, &request, filter.clone()).await?
     } else if filter.is_about_queues() {
@@ -96,7 +102,7 @@ async fn trace_any(
     } else {
         of_journals(context, &request, filter.clone()).await?
     };
-    if !view.state.has(Feature::MessageFilters) {
+    if is_widened || !view.state.has(Feature::MessageFilters) {
         reply.messages.retain(|message| matches_of_older_node(&filter, message));
     }
     // Pages are not cut, because each node continues after all its rows.

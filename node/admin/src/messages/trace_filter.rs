@@ -1,8 +1,9 @@
-//! The conditions that only a trace has: a period, a text in any field, the name of a device, and what a report counts.
+//! The conditions that only a trace has: a period, words in any field, the name of a device, and what a report counts.
 
 use std::net::IpAddr;
 
 use posthouse_proto::v1::{MessageTraceRequest, TracedMessage};
+use posthouse_runtime::search_words::SearchWords;
 use posthouse_storage::journal::DAY_MS;
 use posthouse_storage::spool::{AnyPart, DevicePart, RecipientEnd, TrackingFilter};
 use tonic::Status;
@@ -47,24 +48,29 @@ pub(super) async fn narrowed(
     filter.since_ms = filter.since_ms.max(Some(if filter.end.is_some() { since_ms - WAITED_MAX_MS } else { since_ms }));
     filter.before_ms = filter.before_ms.into_iter().chain(until_ms).min();
     filter.limit = limit(request.limit);
-    let [part, device] = [&request.text, &request.device].map(|text| text.trim().to_lowercase());
-    if part.is_empty() && device.is_empty() {
+
+    let words = SearchWords::parse(&request.text);
+    let device = request.device.trim().to_lowercase();
+    if words.as_slice().is_empty() && device.is_empty() {
         return Ok(filter);
     }
     let mut reading = Reading::begin(context, request.this_node_only).await;
+    let last_names = device_names::all(context, &mut reading).await;
     if !device.is_empty() {
-        let by_last_name = device_names::having(context, &mut reading, device.clone()).await;
-        filter.device = Some(DevicePart { part: device, by_last_name });
+        filter.device = Some(device_part(&device, &last_names));
     }
-    if !part.is_empty() {
-        let by_last_name = device_names::having(context, &mut reading, part.clone()).await;
-        filter.text =
-            Some(AnyPart { word: DevicePart { part, by_last_name }, is_for_subjects: !request.without_subjects });
-    }
+    let is_for_subjects = !request.without_subjects;
+    filter.words =
+        words.as_slice().iter().map(|word| AnyPart { text: device_part(word, &last_names), is_for_subjects }).collect();
     Ok(filter)
 }
 
-/// Checks the conditions that a node before version 0.4.0 has ignored.
+fn device_part(part: &str, last_names: &[(IpAddr, String)]) -> DevicePart {
+    let matching = last_names.iter().filter(|(_, searched)| searched.contains(part));
+    DevicePart { part: part.to_owned(), by_last_name: matching.map(|(address, _)| *address).collect() }
+}
+
+/// Checks the conditions that an older node has ignored, or was not given.
 pub(super) fn matches_of_older_node(filter: &TrackingFilter, message: &TracedMessage) -> bool {
     let (Ok(device), Ok(received)) =
         (message.client_ip.parse::<IpAddr>(), message.received_at.parse::<jiff::Timestamp>())
@@ -77,5 +83,5 @@ pub(super) fn matches_of_older_node(filter: &TrackingFilter, message: &TracedMes
     let names = names.into_iter().chain(&message.recipients).chain(originals).map(String::as_str);
     (filter.since_ms.unwrap_or(0)..filter.before_ms.unwrap_or(i64::MAX)).contains(&received.as_millisecond())
         && filter.device.as_ref().is_none_or(|wanted| wanted.is_in(device, &message.helo))
-        && filter.text.as_ref().is_none_or(|text| text.is_in(device, &message.helo, &message.subject, names))
+        && filter.words.iter().all(|word| word.is_in(device, &message.helo, &message.subject, names.clone()))
 }

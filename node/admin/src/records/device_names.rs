@@ -1,7 +1,7 @@
 //! The names that devices gave last (EHLO). Reports store only their addresses, and so does the tracking of nodes
 //! before 0.5.0.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 
 use posthouse_core::records::devices::Device;
@@ -33,18 +33,12 @@ pub(crate) async fn of(context: &Context, addresses: BTreeSet<IpAddr>) -> HashMa
     tokio::time::timeout(patience(), read).await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-/// The devices that have `part`, which is in lower case, in their name or address.
-pub(crate) async fn having(context: &Context, reading: &mut Reading<'_>, part: String) -> HashSet<IpAddr> {
+/// Every device with the text in which it is searched: its address and its name, in lower case on two lines.
+pub(crate) async fn all(context: &Context, reading: &mut Reading<'_>) -> Vec<(IpAddr, String)> {
     let devices = context.journal.devices.clone();
-    reading
-        .read(move |store| {
-            let mut found = devices.list(store, None, None)?;
-            found.retain(|address, device| {
-                name(device).to_lowercase().contains(&part) || address.to_string().contains(&part)
-            });
-            Ok(found.into_keys().collect())
-        })
-        .await
+    let searched =
+        |(address, device): (IpAddr, Device)| (address, format!("{address}\n{}", name(&device).to_lowercase()));
+    reading.read(move |store| Ok(devices.list(store, None, None)?.into_iter().map(searched).collect())).await
 }
 
 fn name(device: &Device) -> &str {

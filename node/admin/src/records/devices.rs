@@ -14,6 +14,7 @@ use posthouse_policy::state::StateView;
 use posthouse_proto::words::{Decision, DeviceState};
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_runtime::search_words::SearchWords;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_storage::journal::{DAY_MS, Kind, Retention};
 use tonic::Status;
@@ -299,10 +300,11 @@ fn page(
     });
     let text = request.text.trim().to_lowercase();
     if !text.is_empty() {
+        let words = SearchWords::parse(&text);
         devices.retain(|device| {
             let texts = [&device.address, &device.helo, &device.sender, &device.user, &note(view, device)];
             let code = device.last_refusal.as_ref().and_then(|refusal| refusal.reply.split(' ').nth(1));
-            code == Some(&text) || texts.iter().any(|found| found.to_lowercase().contains(&text))
+            code == Some(&text) || words.are_in(texts)
         });
     }
     devices.sort_unstable_by(|a, b| (&b.last_seen, &a.address).cmp(&(&a.last_seen, &b.address)));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use posthouse_core::records::refusals::{Refusal, RefusalFilter};
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_runtime::search_words::SearchWords;
 use posthouse_storage::journal::{DAY_MS, Kind};
 use tonic::Status;
 
@@ -30,7 +31,7 @@ pub(crate) async fn list(
         session_id: request.session_id.trim_matches(['[', ']']).to_owned(),
         user: request.user.clone(),
         connector: request.connector.clone(),
-        text: request.text.trim().to_lowercase(),
+        words: SearchWords::parse(&request.text),
         since_ms: request.since_ms.unwrap_or_else(|| now_ms().saturating_sub(DAY_MS)),
         until_ms,
         limit,
@@ -48,12 +49,12 @@ pub(crate) async fn list(
     };
     let came = reading.ask_older(&[], &[], rpc::ListRefusals, asked).await;
     // Older nodes do not know these filters.
-    let text = request.text.trim().to_lowercase();
+    let words = SearchWords::parse(&request.text);
     let (sender, recipient) = addresses(&request.sender, &request.recipient)?;
     let others = came.into_iter().flat_map(|other| other.refusals);
     refusals.extend(others.filter(|other| {
         let names = [&other.sender, &other.recipient, &other.helo, &other.user, &other.connector, &other.client_ip];
-        names.iter().any(|name| name.to_lowercase().contains(&text))
+        words.are_in(names)
             && sender.as_ref().is_none_or(|wanted| wanted.means(&other.sender))
             && recipient.as_ref().is_none_or(|wanted| wanted.means(&other.recipient))
     }));

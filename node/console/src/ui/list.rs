@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use posthouse_client::words::Tone;
+use posthouse_runtime::search_words::SearchWords;
 
 use super::csv::csv_file;
 use super::parts::{Table, badge, heading};
@@ -120,10 +121,11 @@ impl List<'_> {
         Ok(html! { (table) })
     }
 
-    /// The rows with the text of the field `find`, in the order of the field `sort`.
+    /// The rows with the words of the field `find`, in the order of the field `sort`.
     fn matching(&self, visit: &Visit) -> Vec<&[Cell]> {
-        let (wanted, sort) = (visit.params.text("find").to_lowercase(), visit.params.text("sort"));
-        let has_text = |row: &&[Cell]| row.iter().any(|cell| cell.value.to_lowercase().contains(&wanted));
+        let words = SearchWords::parse(visit.params.text("find"));
+        let sort = visit.params.text("sort");
+        let has_text = |row: &&[Cell]| words.are_in(row.iter().map(|cell| &cell.value));
         let mut rows: Vec<&[Cell]> = self.rows.iter().map(Vec::as_slice).filter(has_text).collect();
         if let Some(column) = self.headings.iter().position(|name| *name == sort.trim_start_matches('-')) {
             let key = |cell: &Cell| (cell.value.parse::<u64>().ok(), cell.value.to_lowercase());

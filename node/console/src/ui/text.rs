@@ -5,6 +5,7 @@ use maud::{Markup, html};
 pub(crate) use posthouse_client::messages::subject;
 use posthouse_client::parse::grouped;
 use posthouse_client::time_zone;
+use posthouse_runtime::search_words::SearchWords;
 
 /// Characters of one text. An SMTP reply has at most 512.
 const CHARS_MAX: usize = 400;
@@ -20,13 +21,21 @@ pub(crate) fn short(text: &str) -> Markup {
     html! { bdi { (cut(text, CHARS_MAX / 4)) } }
 }
 
-/// As [`short`], with each occurrence of `word` marked, in any case.
-pub(crate) fn marked(text: &str, word: &str) -> Markup {
-    let (text, length, word) = (cut(text, CHARS_MAX / 4), word.chars().count(), word.to_lowercase());
+/// As [`short`], with each occurrence of the words of a search marked, in any case.
+pub(crate) fn marked(text: &str, search: &str) -> Markup {
+    let text = cut(text, CHARS_MAX / 4);
+    let words = SearchWords::parse(search);
     let places: Vec<usize> = text.char_indices().map(|(at, _)| at).chain([text.len()]).collect();
-    let (mut parts, mut done) = (Vec::new(), 0);
-    for (&start, &end) in places.iter().zip(places.iter().skip(length)) {
-        if start >= done && start < end && text[start..end].to_lowercase() == word {
+    let mut parts = Vec::new();
+    let mut done = 0;
+    for (index, &start) in places.iter().enumerate() {
+        let end_of = |word: &String| {
+            let end = *places.get(index + word.chars().count())?;
+            (text[start..end].to_lowercase() == *word).then_some(end)
+        };
+        if start >= done
+            && let Some(end) = words.as_slice().iter().filter_map(end_of).max()
+        {
             parts.push((&text[done..start], &text[start..end]));
             done = end;
         }

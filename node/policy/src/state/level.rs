@@ -69,6 +69,8 @@ pub enum Feature {
     KeptLabels,
     /// Searches are a kind of record of their own. Older nodes would neither show nor delete that kind.
     SearchRecords,
+    /// Every node looks for the words of a search one by one. An older node takes them for one phrase.
+    SearchWords,
 }
 
 impl Feature {
@@ -93,7 +95,7 @@ impl Feature {
             | Self::SharedLockouts
             | Self::WithdrawnRoles
             | Self::NotedDisabling => 4,
-            Self::Lineages | Self::LossSearch | Self::KeptLabels | Self::SearchRecords => 5,
+            Self::Lineages | Self::LossSearch | Self::KeptLabels | Self::SearchRecords | Self::SearchWords => 5,
         }
     }
 

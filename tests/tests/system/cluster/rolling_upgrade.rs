@@ -192,7 +192,11 @@ fn upgrade_under_load(old: &Path, level: u32) {
         if level >= 3 {
             for_old.extend((0..3).map(|index| send_waiting(&cluster, index, BACK, index, 1)));
         }
-        back.iter().for_each(|index| change_program(&mut cluster, *index, old));
+        change_program(&mut cluster, back[0], old);
+        if level == 4 {
+            assert_found_by_words(&cluster, back[1], for_old.len());
+        }
+        back[1..].iter().for_each(|index| change_program(&mut cluster, *index, old));
         if level >= 3 {
             deliver_waiting(&cluster, BACK, &for_old);
             assert_traced(&cluster, BACK, &for_old);
@@ -269,6 +273,14 @@ fn deliver_waiting(cluster: &TestCluster, domain: &str, waiting: &[(String, Stri
         assert_eq!(found.len(), 1, "deliveries of {subject}");
         assert!(found[0].replace('\r', "").ends_with(&body.replace('\r', "")), "{subject} has changed");
     }
+}
+
+/// An upgraded node finds the messages for [`BACK`] by two words, also in the queue of an older node.
+fn assert_found_by_words(cluster: &TestCluster, index: usize, messages: usize) {
+    until(SOON, "the search finds the messages of all queues", || {
+        let search = ["message", "trace", "--status", "deferred", "--text", &format!("{BACK} scan@")];
+        (cluster.own_ctl(index).try_json(&search)?["messages"].as_array()?.len() == messages).then_some(())
+    });
 }
 
 /// Each node lists each of these messages once, as delivered.

@@ -48,6 +48,7 @@ fn one_word_finds_everything() {
         from_and_until_narrow_the_messages,
         a_held_message_is_held,
         hostile_words_stay_text,
+        several_words_may_be_in_any_field,
         hidden_subjects_are_not_searched,
         old_mail_keeps_the_name_of_its_device,
         a_list_that_is_cut_goes_on,
@@ -115,6 +116,27 @@ fn hostile_words_stay_text(site: &Site) {
         site.search(word).has(200, &[]);
     }
     assert!(site.helpdesk.get("/messages.csv?text=hostile").body.contains(",\"'=İ"));
+}
+
+fn several_words_may_be_in_any_field(site: &Site) {
+    let addresses = ["billing@corp.example", "anna.berg@advisor.example"];
+    send(site.cluster.nodes[1].smtp, ["127.0.31.21", "billing01"], addresses, "Invoice 4711");
+    for (words, answer) in [
+        ("Anna Berg", "is in 1 message"),
+        ("Berg, Anna", "is in 1 message"),
+        ("4711 billing01 anna", "is in 1 message"),
+        ("anna salaries", "was not found"),
+        ("reception office@partner", "is in refused mail"),
+        ("in goods", "is in 1 device and 1 range"),
+        ("goods warehouse", "is in 1 device"),
+    ] {
+        site.search(words).has(200, &[answer]);
+    }
+    let page = site.search("invoice anna");
+    assert_eq!(page.all("<mark>([^<]*)"), ["Invoice", "anna"]);
+    site.cluster.ctl.says(&page.commands()[0], 0, &["anna.berg"]);
+    site.messages("text=invoice+anna&status=held").has(200, &["1 message"]);
+    site.helpdesk.get("/connectors?find=always+submissions").has(200, &["465"]);
 }
 
 /// Also not by the node that has the message in its queue.

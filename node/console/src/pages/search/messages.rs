@@ -5,6 +5,7 @@ use posthouse_client::devices::refusal_in_words;
 use posthouse_client::messages::{recipients, sender};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1::{Refusal, TracedMessage};
+use posthouse_runtime::search_words::SearchWords;
 
 use crate::pages::message::{is_report, refusal_address, state, title};
 use crate::pages::message_search::{Found, Search, period_fields};
@@ -67,7 +68,8 @@ pub(super) fn card(visit: &Visit, search: &Search, found: &Found, rows_max: usiz
 impl<'a> Row<'a> {
     fn of_message(message: &'a TracedMessage, found: &Found, word: &str) -> Self {
         let mut to = message.recipients.clone();
-        to.sort_by_cached_key(|recipient| !has(recipient, word));
+        let words = SearchWords::parse(word);
+        to.sort_by_cached_key(|recipient| !words.any_is_in(recipient));
         Self {
             address: url("/messages", &[("id", &message.id)]),
             title: title(message),
@@ -92,7 +94,7 @@ impl<'a> Row<'a> {
     }
 }
 
-/// Links that narrow the search to one field.
+/// Links that narrow the search to one field, which has the whole text.
 fn fields_with_word(visit: &Visit, search: &Search, found: &Found) -> Markup {
     let (word, pattern) = (&search.request.text, &format!("*{}*", search.request.text));
     let count = |is: &dyn Fn(&TracedMessage) -> bool| found.messages.iter().filter(|message| is(message)).count();

@@ -10,6 +10,7 @@ use posthouse_client::parse::grouped;
 use posthouse_client::words::Tone;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
+use posthouse_runtime::search_words::SearchWords;
 
 use super::message_search::{Found, Search};
 use super::period::shown;
@@ -161,11 +162,12 @@ fn device_card(visit: &Visit, devices: &[v1::Device], word: &str) -> Markup {
 fn device_cells(device: &v1::Device, word: &str) -> Vec<Cell> {
     let (name, (tone, state)) = (if device.helo.is_empty() { &device.address } else { &device.helo }, state(device));
     // The row shows why it was found.
-    let has = |text: &&String| text.to_lowercase().contains(&word.to_lowercase());
-    let other = [&device.sender, &device.user]
-        .into_iter()
-        .find(has)
-        .filter(|_| ![name, &device.address, &device.note].iter().any(has));
+    let words = SearchWords::parse(word);
+    let other = if words.are_in([name, &device.address, &device.note]) {
+        None
+    } else {
+        [&device.sender, &device.user].into_iter().find(|text| words.any_is_in(text))
+    };
     let what = other.map_or_else(|| device.note.clone(), |other| format!("Sends as {other}"));
     vec![
         Cell::new(name, html! { a href=(url("/devices", &[("address", &device.address)])) { (marked(name, word)) } }),

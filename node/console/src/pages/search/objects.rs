@@ -1,10 +1,11 @@
-//! The configured objects and the pages that have a word. A kind that the role may not list is left out.
+//! The configured objects and the pages that have the words of a search. A kind that the role may not list is left out.
 
 use http::StatusCode;
 use posthouse_client::connector::values;
 use posthouse_client::words::senders;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
+use posthouse_runtime::search_words::SearchWords;
 
 use crate::failure::Failure;
 use crate::pages::receiving::connectors::who_may;
@@ -32,8 +33,7 @@ pub(super) struct Kind {
 }
 
 pub(super) struct Objects {
-    /// In lower case.
-    word: String,
+    words: SearchWords,
     pub(super) kinds: Vec<Kind>,
     /// The kinds that may have further hits.
     pub(super) unfinished: Vec<&'static str>,
@@ -47,29 +47,29 @@ macro_rules! all {
 }
 
 pub(super) async fn find(visit: &Visit, word: &str) -> Objects {
-    let mut found = Objects { word: word.to_lowercase(), kinds: Vec::new(), unfinished: Vec::new() };
-    found.add_receiving(visit).await;
+    let mut found = Objects { words: SearchWords::parse(word), kinds: Vec::new(), unfinished: Vec::new() };
+    found.add_receiving(visit, word).await;
     found.add_sending(visit).await;
     found.add_cluster(visit).await;
     found
 }
 
 impl Objects {
-    async fn add_receiving(&mut self, visit: &Visit) {
+    async fn add_receiving(&mut self, visit: &Visit, text: &str) {
         self.add(["login", "logins"], "key", all!(visit, ListCredentials.credentials), |login| {
             let sends = format!("May send as {}", senders(&login).join(", "));
             let is_on = Some(login.enabled() && !login.expired);
             Hit { is_on, ..listed(Section::Logins, &login.user, &[login.note(), login.owner(), login.group(), &sends]) }
         });
         let connectors = all!(visit, ListConnectors.connectors).map(|mut all| {
-            all.retain(|one| self.is_in(&one.name) || self.is_in(one.comment()));
+            all.retain(|one| self.words.are_in([one.name.as_str(), one.comment()]));
             all
         });
         self.add(["connector", "connectors"], "in", connectors, |one| Hit {
             is_on: Some(one.enabled()),
             ..hit(url("/connector", &[("name", &one.name)]), &one.name, &[one.comment(), &who_may(&one)])
         });
-        let request = v1::ListAllowlistEntriesRequest { text: self.word.clone(), limit: ROWS, ..Default::default() };
+        let request = v1::ListAllowlistEntriesRequest { text: text.to_owned(), limit: ROWS, ..Default::default() };
         let ranges = visit.ask(rpc::ListAllowlistEntries, &request).await;
         self.unfinished.extend(ranges.as_ref().is_ok_and(|reply| reply.more).then_some("ranges"));
         self.add(["range", "ranges"], "in", ranges.map(|reply| reply.entries), |one| {
@@ -128,9 +128,7 @@ impl Objects {
         for _ in 0..ALIAS_PAGES_MAX {
             let request = v1::ListAddressRulesRequest { kind: "alias".to_owned(), after, ..Default::default() };
             let reply = visit.ask(rpc::ListAddressRules, &request).await?;
-            found.extend(
-                reply.rules.into_iter().filter(|one| one.to.iter().chain([&one.pattern]).any(|text| self.is_in(text))),
-            );
+            found.extend(reply.rules.into_iter().filter(|one| self.words.are_in(one.to.iter().chain([&one.pattern]))));
             after = reply.next;
             if after.is_empty() {
                 return Ok(found);
@@ -150,14 +148,10 @@ impl Objects {
         self.unfinished
             .extend(all.as_ref().is_err_and(|failure| failure.status != StatusCode::FORBIDDEN).then_some(nouns[1]));
         let hits: Vec<Hit> =
-            all.into_iter().flatten().map(hit).filter(|hit| self.is_in(&hit.name) || self.is_in(&hit.detail)).collect();
+            all.into_iter().flatten().map(hit).filter(|hit| self.words.are_in([&hit.name, &hit.detail])).collect();
         if !hits.is_empty() {
             self.kinds.push(Kind { nouns, icon, hits });
         }
-    }
-
-    fn is_in(&self, text: &str) -> bool {
-        text.to_lowercase().contains(&self.word)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use memchr::memmem;
+use posthouse_runtime::search_words::SearchWords;
 use posthouse_smtp::mail::AddressFilter;
 use posthouse_storage::journal::{JournalError, JournalStore, Kind, time_key};
 
@@ -20,8 +21,8 @@ pub struct RefusalFilter {
     pub connector: String,
     pub sender: Option<AddressFilter>,
     pub recipient: Option<AddressFilter>,
-    /// Any part of an address or name, in lower case.
-    pub text: String,
+    /// Parts of addresses and names.
+    pub words: SearchWords,
     pub since_ms: i64,
     pub until_ms: Option<i64>,
     pub limit: usize,
@@ -37,7 +38,8 @@ impl RefusalFilter {
         let needle = memmem::Finder::new(&needle);
         // JSON may escape other characters.
         let word = self
-            .text
+            .words
+            .longest()
             .split(|c: char| !c.is_ascii_alphanumeric())
             .max_by_key(|word| word.len())
             .map(memmem::Finder::new);
@@ -71,18 +73,14 @@ impl RefusalFilter {
             wanted.is_none_or(|wanted| !found.is_empty() && wanted.means(found))
         };
         let Refusal { sender, recipient, helo, user, connector, source, .. } = refusal;
-        let has_text = || {
-            [sender, recipient, helo, user, connector, &source.to_string()]
-                .iter()
-                .any(|name| name.to_lowercase().contains(&self.text))
-        };
+        let has_words = || self.words.are_in([sender, recipient, helo, user, connector, &source.to_string()]);
         self.client.is_none_or(|(first, last)| (first..=last).contains(&refusal.source))
             && is(&self.session_id, &refusal.session_id)
             && is(&self.user, &refusal.user)
             && is(&self.connector, &refusal.connector)
             && names(self.sender.as_ref(), &refusal.sender)
             && names(self.recipient.as_ref(), &refusal.recipient)
-            && (self.text.is_empty() || has_text())
+            && (self.words.as_slice().is_empty() || has_words())
             && refusal.at_ms >= self.since_ms
             && self.until_ms.is_none_or(|until| refusal.at_ms < until)
     }

@@ -41,7 +41,8 @@ pub struct TrackingFilter {
     pub session_id: Option<String>,
     /// Part of the `Subject`, in any case.
     pub subject: Option<String>,
-    pub text: Option<AnyPart>,
+    /// The message must have each of them.
+    pub words: Vec<AnyPart>,
     pub device: Option<DevicePart>,
     /// Only messages that reports count: not the non-delivery reports and alerts of the cluster.
     pub is_counted: bool,
@@ -142,7 +143,7 @@ impl TrackingFilter {
             && self.before_ms.is_none_or(|before| head.received_at_ms < before)
             && !(self.is_counted && head.session_id.is_empty())
             && self.device.as_ref().is_none_or(|wanted| wanted.is_in(head.client_ip, &head.helo))
-            && self.text.as_ref().is_none_or(|text| text.is_in_head(head))
+            && self.words.iter().all(|word| word.is_in_head(head))
             && self.waiting.as_ref().is_none_or(|test| test.0(id))
     }
 
@@ -182,10 +183,10 @@ impl TrackingFilter {
     }
 }
 
-/// A text that may be anywhere in the names and addresses of a message.
+/// A word that may be anywhere in the names and addresses of a message.
 #[derive(Clone, Debug)]
 pub struct AnyPart {
-    pub word: DevicePart,
+    pub text: DevicePart,
     pub is_for_subjects: bool,
 }
 
@@ -197,9 +198,9 @@ impl AnyPart {
         subject: &str,
         mut names: impl Iterator<Item = &'a str>,
     ) -> bool {
-        self.word.is_in(device, helo)
-            || names.any(|name| name.to_lowercase().contains(&self.word.part))
-            || self.is_for_subjects && subject_has(subject, &self.word.part)
+        self.text.is_in(device, helo)
+            || names.any(|name| name.to_lowercase().contains(&self.text.part))
+            || self.is_for_subjects && subject_has(subject, &self.text.part)
     }
 
     /// A `Message-ID` matches only as a whole, because a short word is in many of them by chance.
@@ -208,12 +209,12 @@ impl AnyPart {
         let addresses = addresses.chain([&head.sender]).chain(&head.original_sender).map(String::as_str);
         let names = addresses.chain([&*head.header_sender, &*head.connector]).chain(head.user.as_deref());
         self.is_in(head.client_ip, &head.helo, &head.subject, names)
-            || self.word.part.contains('@') && bare(&head.message_id).eq_ignore_ascii_case(bare(&self.word.part))
+            || self.text.part.contains('@') && bare(&head.message_id).eq_ignore_ascii_case(bare(&self.text.part))
     }
 
     /// As [`TrackingFilter::needle`], unless the last name of the device or an encoded subject matches.
     pub(super) fn needle(&self) -> String {
-        longest_plain(std::slice::from_ref(&self.word.part))
+        longest_plain(std::slice::from_ref(&self.text.part))
     }
 }
 

@@ -31,8 +31,8 @@ pub struct JournalSearch<'a> {
     events_in: Option<Range<i64>>,
     /// Every matching head has this text, in any case. It saves parsing the other heads.
     needle: Finder<'static>,
-    /// The same for a search in all fields.
-    text_needle: Finder<'static>,
+    /// The same for each word of a search in all fields.
+    word_needles: Vec<Finder<'static>>,
     /// Every step with the wanted end has one of these texts.
     end_needles: Vec<Finder<'static>>,
     began: Instant,
@@ -44,7 +44,7 @@ impl<'a> JournalSearch<'a> {
     #[must_use]
     pub fn new(store: &'a JournalStore, filter: &'a TrackingFilter) -> Self {
         let needle = Finder::new(&filter.needle()).into_owned();
-        let text_needle = Finder::new(&filter.text.as_ref().map(AnyPart::needle).unwrap_or_default()).into_owned();
+        let word_needles = filter.words.iter().map(|word| Finder::new(&word.needle()).into_owned()).collect();
         let end_needles =
             filter.end.iter().flat_map(RecipientEnd::kinds).map(|kind| Finder::new(kind.as_str())).collect();
         Self {
@@ -52,7 +52,7 @@ impl<'a> JournalSearch<'a> {
             filter,
             events_in: None,
             needle,
-            text_needle,
+            word_needles,
             end_needles,
             began: Instant::now(),
             page: TrackingPage::default(),
@@ -147,16 +147,16 @@ impl<'a> JournalSearch<'a> {
                 lower.clear();
                 lower.extend(item.json.iter().map(u8::to_ascii_lowercase));
                 let is_encoded = || memmem::find(&lower, b"=?").is_some();
-                let may_have = |text: &AnyPart| {
-                    let devices = &text.word.by_last_name;
-                    self.text_needle.find(&lower).is_some()
-                        || text.is_for_subjects && is_encoded()
+                let may_have = |(word, needle): (&AnyPart, &Finder<'_>)| {
+                    let devices = &word.text.by_last_name;
+                    needle.find(&lower).is_some()
+                        || word.is_for_subjects && is_encoded()
                         || !devices.is_empty() && client_ip(&lower).is_none_or(|ip| devices.contains(&ip))
                 };
                 if (filter.ids.is_empty() || filter.ids.contains(&item.id))
                     && ended.as_ref().is_none_or(|ended| ended.contains(&item.id))
                     && (self.needle.find(&lower).is_some() || filter.subject.is_some() && is_encoded())
-                    && filter.text.as_ref().is_none_or(may_have)
+                    && filter.words.iter().zip(&self.word_needles).all(may_have)
                     && serde_json::from_slice(item.json).is_ok_and(|head| filter.matches(item.id, &head))
                 {
                     found.insert(item.id);
