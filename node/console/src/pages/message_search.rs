@@ -13,6 +13,7 @@ use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     self, LetterFilter, ListRefusalsRequest, MessageTraceReply, MessageTraceRequest, Refusal, TracedMessage,
 };
+use posthouse_proto::words::GapCause;
 use tokio::time::Instant;
 
 use super::period::{self, MINUTE, shown, written};
@@ -304,6 +305,12 @@ impl Found {
 
     pub(super) fn is_empty(&self) -> bool {
         self.messages.is_empty() && self.refusals.is_empty()
+    }
+
+    /// The nodes that did not answer. The service leaves out a node that has stopped, because it accepts no mail.
+    pub(super) fn silent_nodes(&self) -> Vec<String> {
+        let stopped = self.gaps.iter().filter(|gap| gap.cause() == GapCause::Stopped && gap.to.is_empty());
+        stopped.map(|gap| &gap.node).chain(&self.unreachable).cloned().collect()
     }
 
     pub(super) fn missing(&self) -> Markup {

@@ -3,7 +3,8 @@
 
 use jiff::Timestamp;
 use posthouse_tests::clients::visitor::{CONSOLE, Page, Visitor};
-use posthouse_tests::{TestCluster, claims, needs};
+use posthouse_tests::cluster::START;
+use posthouse_tests::{TestCluster, claims, needs, until};
 use serde_json::{Value, json};
 
 use super::site::{MARKUP, REFUSED, send, send_on, session, token};
@@ -53,6 +54,7 @@ fn one_word_finds_everything() {
         old_mail_keeps_the_name_of_its_device,
         a_list_that_is_cut_goes_on,
         a_known_end_has_no_doubt,
+        a_stopped_node_has_not_answered,
     }
 }
 
@@ -191,4 +193,9 @@ fn a_known_end_has_no_doubt(site: &mut Site) {
     let address = site.search("accounts").all(r#"href="(/messages\?id=\w+)"#).concat();
     site.cluster.kill_node(2);
     assert!(!site.helpdesk.get(&address).has(200, &["Delivered to accounts"]).text().contains("may have been"));
+}
+
+fn a_stopped_node_has_not_answered(site: &Site) {
+    until(START, "the end of n3", || site.search("accounts").text().contains("(stopped)").then_some(()));
+    site.search("accounts").has(200, &["2 of 3 nodes answered"]);
 }

@@ -63,7 +63,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
         let content = html! {
             div {
                 h1 { "“" (short(word)) "” " (summary(&counts, &found)) }
-                p.muted { (scope(visit, &search)) " " (answered(visit, &found.unreachable)) " answered." }
+                p.muted { (scope(visit, &search)) " " (answered(visit, &found.silent_nodes())) " answered." }
             }
             (tabs)
             (found.missing())
