@@ -161,6 +161,11 @@ async fn of_journals(
         v1::UsageScope { gaps: reply.gaps, unreachable: reply.unreachable, .. } =
             reading.scope(&[Kind::TRACKING], &period);
     }
+    // The search for ends in a period begins before that period. Ordinary expiry there is no gap of the period.
+    if let Some(end) = &filter.end {
+        let since = rfc3339(end.at_ms.start);
+        reply.gaps.retain(|gap| gap.cause() != words::gap_cause(GapCause::Expired) || gap.to > since);
+    }
     Ok(reply)
 }
 

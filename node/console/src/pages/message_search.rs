@@ -280,7 +280,7 @@ impl Search {
             && self.since.is_some_and(|since| Timestamp::now().duration_since(since).as_hours() < 29 * 24);
         html! {
             @if found.is_late { "The search stopped at its time limit. " }
-            @if found.gaps.is_empty() { (answered(visit, &found.unreachable)) " searched " } @else { "Searched with gaps, " }
+            @if found.gaps.iter().all(|gap| gap.cause() == GapCause::Expired) { (answered(visit, &found.unreachable)) " searched " } @else { "Searched with gaps, " }
             @if let Some(time) = back_to { "back to " (moment(&time)) ". " } @else { "all that waits or is kept. " }
             @if let Some((place, _)) = &found.further { a href=(visit.here(&[("before", place), ("id", "")])) { "Search further back" } }
             @else if is_recent { a href=(visit.here(&[("since", "30d"), ("id", ""), ("before", "")])) { "Search the last 30 days" } }

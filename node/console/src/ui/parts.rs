@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use posthouse_client::history::{guard_words, value};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1::{self, ObjectDiff};
+use posthouse_proto::words::GapCause;
 use posthouse_proto::words::ObjectChange;
 
 use super::text::{capital, count, sentence, text};
@@ -88,13 +89,21 @@ pub(crate) fn gap(unreachable: &[String], missing: &str) -> Markup {
     html! { @if !names.is_empty() { (answer(Tone::Warning, &format!("{} did not answer.", names.join(" and ")), missing)) } }
 }
 
-/// Names the nodes that did not answer and the gaps of the records, with what is `missing` because of them.
+/// Names the nodes that did not answer and the gaps of the records, with what is `missing` because of them. That old
+/// records have expired is a remark, and no warning.
 pub(crate) fn record_gaps(gaps: &[v1::RecordGap], unreachable: &[String], missing: &str) -> Markup {
-    let words = posthouse_client::messages::gaps_in_words(gaps, super::text::moment).join("; ");
-    match (gaps, unreachable) {
+    let (expired, gaps): (Vec<_>, Vec<_>) = gaps.iter().cloned().partition(|gap| gap.cause() == GapCause::Expired);
+    let words = posthouse_client::messages::gaps_in_words(&gaps, super::text::moment).join("; ");
+    let warning = match (gaps.as_slice(), unreachable) {
         ([], _) => gap(unreachable, missing),
         (_, []) => answer(Tone::Warning, "The records have a gap.", &format!("{words}. {missing}")),
         _ => gap(unreachable, &format!("{words}. {missing}")),
+    };
+    html! {
+        (warning)
+        @if let Some(end) = expired.iter().map(|gap| &gap.to).max() {
+            p.muted.small { "Records before " (super::text::moment(end)) " were deleted because of their age." }
+        }
     }
 }
 
