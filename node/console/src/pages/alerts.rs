@@ -12,7 +12,7 @@ use crate::ui::forms::{Field, authorities_field, editable, json, setting_field, 
 use crate::ui::list::{Cell, List};
 use crate::ui::parts::{begin, changes, head, post_button};
 use crate::ui::tested;
-use crate::ui::text::{count, moment};
+use crate::ui::text::count;
 use crate::visit::{Answer, Page, Visit};
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
@@ -22,8 +22,8 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
         let buttons = [begin("Edit", "/change/edit-alert", &named), begin("Remove", "/change/remove-alert", &named)];
         let result = match (alert.last_tried.as_str(), alert.last_error.as_str()) {
             ("", _) => Cell::text("Not known"),
-            (at, "") => Cell::badge(Tone::Good, "accepted").noted(&moment(at)),
-            (at, error) => Cell::badge(Tone::Bad, "failed").noted(&format!("{}: {error}", moment(at))),
+            (at, "") => Cell::badge(Tone::Good, "accepted").noted_at(at, str::to_owned),
+            (at, error) => Cell::badge(Tone::Bad, "failed").noted_at(at, |at| format!("{at}: {error}")),
         };
         vec![
             Cell::text(&alert.name),

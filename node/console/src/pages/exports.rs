@@ -8,7 +8,6 @@ use super::queue::Selection;
 use super::receiving::connectors::ranges_request;
 use crate::failure::Failure;
 use crate::ui::csv::{csv_file, lacking};
-use crate::ui::text::local;
 use crate::visit::{Answer, Visit};
 
 /// The most that the service lists.
@@ -22,10 +21,6 @@ fn file<const N: usize>(
 ) -> Result<Answer, Failure> {
     let rows = [headings.map(str::to_owned)].into_iter().chain(rows).map(Vec::from);
     csv_file(name, &rows.chain(last).collect::<Vec<_>>())
-}
-
-fn time(time: &str) -> String {
-    local(time, "%F %T")
 }
 
 pub(crate) async fn devices(visit: &Visit) -> Result<Answer, Failure> {
@@ -44,7 +39,7 @@ pub(crate) async fn devices(visit: &Visit) -> Result<Answer, Failure> {
             device.connector,
             device.user,
             device.sender,
-            time(&device.last_sent),
+            device.last_sent,
             refusal.unwrap_or_default(),
         ]
     };
@@ -57,8 +52,8 @@ pub(crate) async fn ranges(visit: &Visit) -> Result<Answer, Failure> {
     let reply = visit.scan(visit.ask(rpc::ListAllowlistEntries, &request)).await?;
     let usage = reply.usage.unwrap_or_default();
     let row = |entry: v1::AllowlistEntry| {
-        let [added, used, ends] = [&entry.created_at, &entry.last_seen, entry.expires_at()].map(time);
-        [entry.range, entry.note, entry.owner, entry.ticket, added, entry.created_by, used, ends]
+        let ends = entry.expires_at().to_owned();
+        [entry.range, entry.note, entry.owner, entry.ticket, entry.created_at, entry.created_by, entry.last_seen, ends]
     };
     let headings = ["Range", "Note", "Owner", "Ticket", "Added", "Added by", "Last used", "Ends"];
     file(
@@ -75,7 +70,7 @@ pub(crate) async fn queue(visit: &Visit) -> Result<Answer, Failure> {
     let row = |message: v1::QueuedMessage| {
         [
             message.id,
-            time(&message.received_at),
+            message.received_at,
             message.sender,
             message.recipients.join(", "),
             message.state,

@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::ui::command::Command;
 use crate::ui::list::{Cell, List};
 use crate::ui::parts::{begin, changes, head};
-use crate::ui::text::{count, moment};
+use crate::ui::text::count;
 use crate::visit::{Answer, Page, Visit};
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
@@ -18,11 +18,11 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     all.retain(|person| !person.has_token || person.has_password || person.has_certificate || person.has_oidc);
     let details = |person: &v1::Administrator| {
         let newest = person.sessions.iter().max_by_key(|session| &session.created_at);
-        let last = newest.map(|newest| format!("the last at {} from {}", moment(&newest.created_at), newest.from));
-        [
-            Cell::text(or_dash(&logins(person))),
-            Cell::text(person.sessions.len().to_string()).noted(&last.unwrap_or_default()),
-        ]
+        let mut sessions = Cell::text(person.sessions.len().to_string());
+        if let Some(newest) = newest {
+            sessions = sessions.noted_at(&newest.created_at, |at| format!("the last at {at} from {}", newest.from));
+        }
+        [Cell::text(or_dash(&logins(person))), sessions]
     };
     let list = List {
         file: "people.csv",

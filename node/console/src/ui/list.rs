@@ -6,7 +6,7 @@ use posthouse_runtime::search_words::SearchWords;
 
 use super::csv::csv_file;
 use super::parts::{Table, badge, heading};
-use super::text::{local, short, when};
+use super::text::{moment, short, when};
 use crate::failure::Failure;
 use crate::visit::{Answer, Page, ROWS, Visit};
 
@@ -41,9 +41,9 @@ impl Cell {
         Self::new(value, html! { a href=(address) { (short(value)) } })
     }
 
-    /// From RFC 3339; empty is never.
+    /// From RFC 3339 in UTC, which is also the form of every time in a file. Empty is never.
     pub(crate) fn time(time: &str) -> Self {
-        Self::new(local(time, "%F %T"), when(time))
+        Self::new(time, when(time))
     }
 
     pub(crate) fn badge(tone: Tone, word: &str) -> Self {
@@ -58,8 +58,17 @@ impl Cell {
     pub(crate) fn noted(self, note: &str) -> Self {
         match note {
             "" => self,
-            _ => Self::new(format!("{} ({note})", self.value), html! { (self) p.muted.plain { (short(note)) } }),
+            _ => self.with_note(note, note),
         }
+    }
+
+    /// With a second line, which `words` makes of a time.
+    pub(crate) fn noted_at(self, time: &str, words: impl Fn(&str) -> String) -> Self {
+        self.with_note(&words(time), &words(&moment(time)))
+    }
+
+    fn with_note(self, value: &str, shown: &str) -> Self {
+        Self::new(format!("{} ({value})", self.value), html! { (self) p.muted.plain { (short(shown)) } })
     }
 }
 

@@ -99,7 +99,7 @@ fn row(visit: &Visit, certificate: &Certificate, all: &[Certificate]) -> Vec<Cel
         Cell::text(name),
         Cell::text(certificate.names.join(", ")),
         Cell::text(if certificate.own_ca { "The cluster's CA" } else { &certificate.issuer }),
-        Cell::new(local(not_after, "%F %T"), html! { time datetime=(not_after) { (day(not_after)) } }),
+        Cell::new(not_after, html! { time datetime=(not_after) { (day(not_after)) } }),
         Cell::badge(tone, word),
         Cell::text(users.join(", ")),
         Cell::buttons(&changes(visit, name, &buttons)),

@@ -5,6 +5,7 @@ use maud::{Markup, html};
 use posthouse_client::parse::grouped;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{ReportReply, ReportRequest, ReportRow};
+use posthouse_runtime::clock::rfc3339;
 
 use super::chart::{Bar, Chart, Piece, meter, swatch};
 use super::parts::{LIST, Listing, card, plain, share};
@@ -48,7 +49,8 @@ struct Words {
     group: &'static str,
     row: &'static str,
     sentence: &'static str,
-    file: &'static str,
+    /// `None`: a row is no calendar day or month, and a file has the time of its beginning.
+    file: Option<&'static str>,
 }
 
 const HOURS: Words = Words {
@@ -57,12 +59,12 @@ const HOURS: Words = Words {
     group: "%-d %B",
     row: "%a %-d %b %H:%M",
     sentence: "on %-d %B from %H:%M",
-    file: "%F %H:%M",
+    file: None,
 };
 const DAYS: Words =
-    Words { unit: "Day", label: "%-d", group: "%B", row: "%a %-d %b", sentence: "on %-d %B", file: "%F" };
+    Words { unit: "Day", label: "%-d", group: "%B", row: "%a %-d %b", sentence: "on %-d %B", file: Some("%F") };
 const MONTHS: Words =
-    Words { unit: "Month", label: "%b", group: "%Y", row: "%B %Y", sentence: "in %B %Y", file: "%Y-%m" };
+    Words { unit: "Month", label: "%b", group: "%Y", row: "%B %Y", sentence: "in %B %Y", file: Some("%Y-%m") };
 
 impl<'a> Traffic<'a> {
     pub(super) async fn read(visit: &Visit, span: &'a Span) -> Result<Self, Failure> {
@@ -158,7 +160,11 @@ impl<'a> Traffic<'a> {
 
     pub(super) fn periods_list(&self) -> Listing {
         let row = |(part, numbers): &(Span, Numbers)| {
-            let name = Cell::new(shown(part.since, self.words.file), html! { (shown(part.since, self.words.row)) });
+            let value = match self.words.file {
+                Some(format) => shown(part.since, format),
+                None => rfc3339(part.since.as_millisecond()),
+            };
+            let name = Cell::new(value, html! { (shown(part.since, self.words.row)) });
             [name]
                 .into_iter()
                 .chain(Counted::ALL.map(|counted| part.number(counted, numbers[counted as usize], &[])))
