@@ -11,6 +11,7 @@ pub mod history;
 mod input_error;
 pub mod keepalived;
 pub mod messages;
+pub mod missing;
 pub mod parse;
 pub mod password_advice;
 pub mod preset;

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
 use posthouse_client::messages::{HopName, subject};
+use posthouse_client::missing::Missing;
 use posthouse_client::parse::{self, grouped};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{MessageExportRequest, TraceEvent, TracedMessage};
@@ -133,7 +134,7 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
         false => LogFormat::Csv,
     });
     let mut sink = Sink::open(args.file.as_deref(), format)?;
-    note_gaps(&page.gaps);
+    let mut missing = Missing::default();
     sink.begin(now)?;
     loop {
         for message in &page.messages {
@@ -142,11 +143,8 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
                 sink.line(&fields(message, event))?;
             }
         }
-        for node in page.unreachable {
-            if !request.without.contains(&node) {
-                request.without.push(node);
-            }
-        }
+        missing.add(page.gaps, page.unreachable, Timestamp::now());
+        request.without.clone_from(&missing.unreachable);
         if page.next.is_empty() || sink.is_closed() {
             break;
         }
@@ -155,6 +153,7 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
         page = client.read(rpc::MessageExport, &request).await?;
     }
     sink.end()?;
+    note_gaps(&missing.gaps);
     if let Some(file) = &args.file {
         output::note(&format!("{} lines in {}", grouped(lines), file.display()));
     }

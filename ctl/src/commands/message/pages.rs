@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use jiff::Timestamp;
+use posthouse_client::missing::Missing;
 use posthouse_client::parse::grouped;
 use posthouse_proto::rpc;
 use posthouse_proto::tracking::merge;
@@ -58,7 +59,7 @@ pub(in crate::commands) async fn newest(
     }
     let mut messages: Vec<TracedMessage> = found.into_values().collect();
     messages.sort_by(|a, b| a.received_at.cmp(&b.received_at));
-    Ok(Found { messages, unreachable: pages.unreachable, arriving: pages.arriving, gaps: pages.gaps })
+    Ok(Found { messages, unreachable: pages.missing.unreachable, arriving: pages.arriving, gaps: pages.missing.gaps })
 }
 
 /// A search that is under way.
@@ -70,8 +71,7 @@ pub(super) struct Pages {
     progress: Progress,
     /// How far back every node has searched; `None` before the first page.
     back_to: Option<String>,
-    pub(super) unreachable: Vec<String>,
-    pub(super) gaps: Vec<RecordGap>,
+    pub(super) missing: Missing,
     arriving: Vec<String>,
 }
 
@@ -93,9 +93,8 @@ impl Pages {
             began,
             progress,
             back_to: None,
-            unreachable: vec![],
+            missing: Missing::default(),
             arriving: vec![],
-            gaps: vec![],
         }
     }
 
@@ -116,11 +115,8 @@ impl Pages {
         }
         let request = &self.request;
         let mut reply = client.read(rpc::MessageTrace, request).await?;
-        if self.back_to.is_none() {
-            self.gaps = reply.gaps;
-        }
+        self.missing.add(reply.gaps, reply.unreachable, Timestamp::now());
         (self.request.after, self.back_to) = (reply.more, Some(reply.back_to));
-        add_names(&mut self.unreachable, reply.unreachable);
         add_names(&mut self.arriving, reply.arriving);
         // Nodes before version 0.4.0 ignore the end of the period.
         reply.messages.retain(|message| match (self.until, message.received_at.parse::<Timestamp>()) {

@@ -79,7 +79,7 @@ pub(super) async fn run(
     totals.sort_by_key(|total| std::cmp::Reverse(total.messages));
     let all = totals.len();
     totals.truncate(limit);
-    let reply = json!({"by": parse::word(&by), "totals": totals, "unreachable": pages.unreachable, "gaps": pages.gaps});
+    let reply = json!({"by": parse::word(&by), "totals": totals, "unreachable": pages.missing.unreachable, "gaps": pages.missing.gaps});
     console.out.list("message-totals", &reply, "totals", "key", || {
         let mut rows = Rows::new(&[by.heading(), ">MESSAGES", ">RECIPIENTS", ">SIZE"]);
         for Total { key, messages, recipients, bytes } in &totals {
@@ -91,7 +91,7 @@ pub(super) async fn run(
         output::note(&format!("the {limit} largest of {} shown; --limit {all} shows all", grouped(all as u64)));
     }
     if !console.out.format.is_json() {
-        note_gaps(&pages.gaps);
+        note_gaps(&pages.missing.gaps);
     }
-    complete(&pages.unreachable, "its messages may be missing")
+    complete(&pages.missing.unreachable, "its messages may be missing")
 }
