@@ -118,12 +118,13 @@ pub(crate) async fn read(
     (found, reading.scope(kinds, &(since_ms..i64::MAX)))
 }
 
-/// The connector and the times of a request. The times are written like those of devices, so that they sort as text.
+/// The connector, position and times of a request. The times are written like those of devices, so that they sort as text.
 struct Filter {
     connector: String,
     seen_since: String,
     new_since: String,
     silent_since: String,
+    after: Option<IpAddr>,
 }
 
 impl Filter {
@@ -138,6 +139,7 @@ impl Filter {
             seen_since: time(&request.seen_since)?,
             new_since: time(&request.new_since)?,
             silent_since: time(&request.silent_since)?,
+            after: source(request.after_address())?.map(|range| range.last()),
         })
     }
 
@@ -307,8 +309,14 @@ fn page(
             code == Some(&text) || words.are_in(texts)
         });
     }
-    devices.sort_unstable_by(|a, b| (&b.last_seen, &a.address).cmp(&(&a.last_seen, &b.address)));
     let matched = devices.len() as u64;
+    if request.after_address.is_some() {
+        let address = |device: &v1::Device| device.address.parse::<IpAddr>().ok();
+        devices.retain(|device| address(device) > filter.after);
+        devices.sort_by_cached_key(address);
+    } else {
+        devices.sort_unstable_by(|a, b| (&b.last_seen, &a.address).cmp(&(&a.last_seen, &b.address)));
+    }
     let is_cut = devices.len() > request.skip as usize + limit(request.limit);
     let devices = devices.into_iter().skip(request.skip as usize).take(limit(request.limit));
     let devices = devices.map(|device| v1::Device { note: note(view, &device), ..device }).collect();
