@@ -13,7 +13,7 @@ use crate::caller::{Arrival, Caller};
 use crate::failure::Failure;
 use crate::limits::{in_time, in_turn, read, turn};
 use crate::params::{FILE_BYTES_MAX, Params, upload_too_large, url};
-use crate::response::{Response, response, set};
+use crate::response::{Response, response, set, with_body};
 use crate::routes::{self, Route};
 use crate::shared::Console;
 use crate::ui::{assets, frame};
@@ -182,12 +182,14 @@ fn respond(answer: Answer, render: impl FnOnce(&visit::Page) -> Response) -> Res
     match answer {
         Answer::Page(page) => render(&page),
         Answer::Redirect(to, cookie) => redirect(&to, cookie.as_deref()),
-        Answer::File { name, media_type, bytes } => {
-            let mut file = response(StatusCode::OK, media_type, bytes);
-            set(&mut file, header::CONTENT_DISPOSITION, &format!("attachment; filename=\"{name}\""));
-            file
-        }
+        Answer::File { name, media_type, bytes } => attachment(name, response(StatusCode::OK, media_type, bytes)),
+        Answer::Csv { name, body } => attachment(name, with_body(StatusCode::OK, "text/csv; charset=utf-8", body)),
     }
+}
+
+fn attachment(name: &str, mut file: Response) -> Response {
+    set(&mut file, header::CONTENT_DISPOSITION, &format!("attachment; filename=\"{name}\""));
+    file
 }
 
 fn redirect(to: &str, cookie: Option<&str>) -> Response {

@@ -21,8 +21,11 @@ mod shared;
 mod sign_in;
 mod sitemap;
 mod trail;
+mod transfer;
 mod ui;
 mod visit;
 
 pub use caller::{Arrival, Caller, RoleOf, Transport};
+pub use response::CutShort;
 pub use shared::Console;
+pub use transfer::Transfer;

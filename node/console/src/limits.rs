@@ -1,16 +1,17 @@
 //! The limits of a request: its size, its time, and how many are worked on at once.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use crate::failure::Failure;
-use crate::shared::Console;
+use crate::shared::{Console, DOWNLOADS_MAX};
 
 /// Time limit for the body of a request, and for each further 2 MB that it announces.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,6 +58,16 @@ pub(crate) async fn turn(turns: &Semaphore) -> Result<SemaphorePermit<'_>, Failu
     let busy =
         || Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the console is busy", "nothing was changed; try again");
     timeout(TURN_TIMEOUT, turns.acquire()).await.ok().and_then(Result::ok).ok_or_else(busy)
+}
+
+/// The turn of a download, which lasts longer than its request.
+pub(crate) async fn download_turn(console: &Console) -> Result<OwnedSemaphorePermit, Failure> {
+    let busy = || {
+        let cause = format!("this node sends {DOWNLOADS_MAX} files at a time; try again");
+        Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the console is busy", cause)
+    };
+    let turn = Arc::clone(&console.shared.downloads).acquire_owned();
+    timeout(TURN_TIMEOUT, turn).await.ok().and_then(Result::ok).ok_or_else(busy)
 }
 
 pub(crate) async fn in_time<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {

@@ -9,8 +9,8 @@ use crate::pages::clients::{card, devices};
 use crate::pages::receiving::{certificates, connectors, directories, logins};
 use crate::pages::sending::{aliases, dkim, domains, routes};
 use crate::pages::{
-    alerts, audit, backup, exports, history, messages, nodes, overview, people, queue, reports, roles, search,
-    settings, setup,
+    alerts, audit, backup, exports, history, messages, messages_csv, nodes, overview, people, queue, reports, roles,
+    search, settings, setup,
 };
 use crate::sign_in;
 use crate::sitemap::{Address, Section};
@@ -79,7 +79,7 @@ const PAGES: &[Route] = &[
     test("/setup/test-message", "Send a test message", Section::Setup, Task::Test, handler!(setup::send)),
     view("/search", "Search", Section::Messages, handler!(search::page)).searching("message trace"),
     view("/messages", "Messages", Section::Messages, page!(messages::page)).searching("message trace"),
-    view("/messages.csv", "Messages as CSV", Section::Messages, handler!(messages::csv)),
+    view("/messages.csv", "Messages as CSV", Section::Messages, handler!(messages_csv::file)),
     view("/devices", "Devices", Section::Devices, page!(devices::page)).searching("device list"),
     view("/devices.csv", "Devices as CSV", Section::Devices, handler!(exports::devices)),
     view("/devices/test", "Test an address", Section::Devices, page!(devices::test)),

@@ -16,6 +16,8 @@ const REQUESTS_MAX: usize = 16;
 const SCANS_MAX: usize = 2;
 /// Uploads in memory at once.
 const UPLOADS_MAX: usize = 2;
+/// Long lists that are downloaded at once.
+pub(crate) const DOWNLOADS_MAX: usize = 4;
 /// A result is used again for so many times the time that it took, so that a small cluster always shows the present.
 const KEPT_TIMES: u32 = 10;
 const KEPT_MAX: Duration = Duration::from_secs(5);
@@ -41,6 +43,7 @@ pub(crate) struct Shared {
     pub(crate) requests: Semaphore,
     pub(crate) scans: Semaphore,
     pub(crate) uploads: Semaphore,
+    pub(crate) downloads: Arc<Semaphore>,
     pub(crate) api_description: OnceLock<bytes::Bytes>,
     pub(crate) status: SharedResult<v1::ClusterStatusReply>,
     pub(crate) queue: SharedResult<v1::QueueShapeReply>,
@@ -55,6 +58,7 @@ impl Default for Shared {
             requests: Semaphore::new(REQUESTS_MAX),
             scans: Semaphore::new(SCANS_MAX),
             uploads: Semaphore::new(UPLOADS_MAX),
+            downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
             api_description: OnceLock::new(),
             status: SharedResult::default(),
             queue: SharedResult::default(),

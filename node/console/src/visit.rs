@@ -15,6 +15,7 @@ use crate::caller::Caller;
 use crate::failure::Failure;
 use crate::params::Params;
 use crate::progress::Progress;
+use crate::response::Body;
 use crate::shared::Console;
 use crate::sitemap::Address;
 
@@ -33,6 +34,7 @@ pub(crate) use handler;
 /// Rows of a list. More come behind a link.
 pub(crate) const ROWS: u32 = 50;
 
+#[derive(Clone)]
 pub(crate) struct Visit {
     pub(crate) console: Console,
     pub(crate) caller: Caller,
@@ -57,6 +59,11 @@ pub(crate) enum Answer {
         name: &'static str,
         media_type: &'static str,
         bytes: Vec<u8>,
+    },
+    /// A file that is written while it is sent.
+    Csv {
+        name: &'static str,
+        body: Body,
     },
 }
 

@@ -139,6 +139,16 @@ impl Visitor {
 
     /// A request without curl; `rest` follows its first header fields. `None` if the origin needs curl.
     fn exchange(&self, method: &str, path: &str, rest: &str) -> Option<Page> {
+        let answer = self.begin(method, path, rest)?.until_closed(Duration::from_secs(70));
+        Some(answer.and_then(|answer| Page::from_wire(&answer)).unwrap_or_else(|| panic!("{path}: no whole answer")))
+    }
+
+    /// Asks for a file, and leaves the reading to the caller.
+    pub fn begin_download(&self, path: &str) -> Wire {
+        self.begin("GET", path, "\r\n").unwrap()
+    }
+
+    fn begin(&self, method: &str, path: &str, rest: &str) -> Option<Wire> {
         let port: u16 = self.origin.strip_prefix("https://localhost:").filter(|_| path.is_ascii())?.parse().ok()?;
         let (target, cookies) = (path.split('#').next()?, self.cookie_field());
         let wire = Wire::connect(self.source.parse().unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
@@ -147,8 +157,7 @@ impl Visitor {
         _ = wire.send(format!(
             "{method} {target} HTTP/1.1\r\nHost: localhost:{port}\r\nConnection: close\r\n{cookies}\r\n{rest}"
         ));
-        let answer = wire.until_closed(Duration::from_secs(70));
-        Some(answer.and_then(|answer| Page::parse(&answer)).unwrap_or_else(|| panic!("{path}: no answer")))
+        Some(wire)
     }
 
     fn cookie_field(&self) -> String {
@@ -166,6 +175,26 @@ impl Page {
         let text = String::from_utf8_lossy(answer);
         let (head, body) = text.split_once("\r\n\r\n")?;
         Some(Self { status: head[9..12].parse().unwrap(), head: head.to_owned(), body: body.to_owned() })
+    }
+
+    /// An answer as it came over the wire. `None` if its last chunk is missing.
+    pub fn from_wire(answer: &[u8]) -> Option<Self> {
+        let page = Self::parse(answer)?;
+        if page.header("transfer-encoding") != "chunked" {
+            return Some(page);
+        }
+        let mut rest = &answer[page.head.len() + 4..];
+        let mut body = Vec::new();
+        loop {
+            let line_end = rest.windows(2).position(|two| two == b"\r\n")?;
+            let length = usize::from_str_radix(str::from_utf8(&rest[..line_end]).unwrap(), 16).unwrap();
+            if length == 0 {
+                return Some(Self { body: String::from_utf8(body).unwrap(), ..page });
+            }
+            let chunk = rest.get(line_end + 2..line_end + 2 + length)?;
+            body.extend_from_slice(chunk);
+            rest = rest.get(line_end + length + 4..)?;
+        }
     }
 
     /// The value of a header field; empty if it is absent.

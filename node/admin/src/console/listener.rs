@@ -13,7 +13,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use posthouse_console::{Arrival, Console};
+use posthouse_console::{Arrival, Console, Transfer};
 use posthouse_core::accept::ConnectionLimit;
 use posthouse_core::config::ConsoleSection;
 use posthouse_core::telemetry::LogThrottle;
@@ -21,7 +21,7 @@ use posthouse_core::tls::{DeviceTls, Wanted};
 use posthouse_policy::state::{CertificateName, ClusterState};
 use posthouse_runtime::system::{TcpListener, TcpStream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use crate::config::address_names::is_for_host;
@@ -36,7 +36,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Largest header of a request. Browsers send the cookies of other programs on the same host, too.
 const HEADER_BYTES_MAX: usize = 32 * 1024;
-/// After this time a connection gets no further request, and after the same time again it is closed.
+/// After this time a connection gets no further request, and after the same time again it is closed, unless
+/// a download runs.
 const CONNECTION_TIME: Duration = Duration::from_secs(120);
 /// How long, and how much, input is still read after the last answer.
 const LINGER_TIME: Duration = Duration::from_secs(2);
@@ -66,7 +67,7 @@ pub fn serve(listener: TcpListener, section: ConsoleSection, context: &Arc<Conte
         loop {
             let Ok((stream, peer)) = listener.accept().await else {
                 // Usually no file descriptors are left.
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                sleep(Duration::from_millis(100)).await;
                 continue;
             };
             let (mut place, own) = (connections.admit(peer.ip()), Arc::clone(&socket));
@@ -117,19 +118,33 @@ impl Socket {
     }
 
     async fn requests(&self, stream: impl AsyncRead + AsyncWrite + Unpin, peer: IpAddr) {
+        let transfer = Transfer::default();
         let service = service_fn(async |request: Request<Incoming>| {
             let host = request.headers().get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
             let origin = origin(&self.context.view().state, &self.section, self.context.console_url.as_deref(), host);
             let arrival = Arrival { client: client(&self.section, peer, request.headers()), origin };
-            Ok::<_, Infallible>(self.console.answer(request, arrival).await)
+            Ok::<_, Infallible>(transfer.watch(self.console.answer(request, arrival).await))
         });
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEADER_BYTES_MAX);
         let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
         // Errors only mean that the client has left, or has got its refusal.
-        if timeout(CONNECTION_TIME, connection.as_mut()).await.is_err() {
-            connection.as_mut().graceful_shutdown();
-            let _ = timeout(CONNECTION_TIME, connection).await;
+        tokio::select! {
+            biased;
+            () = transfer.expired() => return,
+            _ = connection.as_mut() => return,
+            () = sleep(CONNECTION_TIME) => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        let last_answer = async {
+            sleep(CONNECTION_TIME).await;
+            transfer.finished().await;
+        };
+        tokio::select! {
+            biased;
+            () = transfer.expired() => {}
+            _ = connection => {}
+            () = last_answer => {}
         }
     }
 }

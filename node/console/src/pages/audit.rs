@@ -8,7 +8,6 @@ use posthouse_proto::v1;
 
 use crate::failure::Failure;
 use crate::ui::command::Command;
-use crate::ui::csv::lacking;
 use crate::ui::forms::Field;
 use crate::ui::list::{Cell, List};
 use crate::ui::parts::{head, record_gaps};
@@ -23,7 +22,7 @@ const FILTERS: [(&str, &str); 5] = [
     ("since", "Since, such as 7d"),
     ("until", "Before, such as 2026-12-21"),
 ];
-/// Entries that a page reads, and that a file has.
+/// Entries that a page reads, and that a file sorts.
 const READ_MAX: [u32; 2] = [1000, 10_000];
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
@@ -55,8 +54,11 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
         rows: reply.actions.iter().map(row).collect(),
         empty: "No such action is on record.",
     };
+    if is_file && reply.is_cut {
+        return list.long_file(visit, request, row).await;
+    }
     if is_file {
-        return list.file_with(visit, &lacking(reply.is_cut, &reply.gaps, &reply.unreachable));
+        return Ok(list.file_with(visit, &reply.gaps, &reply.unreachable));
     }
     let found = count(reply.actions.len() as u64, "action");
     let lead = format!(

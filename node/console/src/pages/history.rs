@@ -7,7 +7,7 @@ use posthouse_proto::v1::{self, AuditRecord};
 
 use crate::failure::Failure;
 use crate::ui::command::Command;
-use crate::ui::csv::csv_file;
+use crate::ui::csv::CsvFile;
 use crate::ui::forms::Field;
 use crate::ui::parts::{Table, begin, changes, differences};
 use crate::ui::text::{capital, short, text, when};
@@ -28,10 +28,10 @@ pub(crate) async fn record(visit: &Visit, revision: u64) -> Result<AuditRecord, 
     found.ok_or_else(|| Failure::not_found("change", &revision.to_string()))
 }
 
-fn request(visit: &Visit, limit: u32) -> Result<v1::ListAuditRequest, Failure> {
+fn request(visit: &Visit) -> Result<v1::ListAuditRequest, Failure> {
     let params = &visit.params;
     Ok(v1::ListAuditRequest {
-        limit,
+        limit: ROWS + 1,
         object: params.owned("object"),
         who: params.owned("who"),
         since_ms: params.past_ms("since")?,
@@ -43,23 +43,15 @@ fn request(visit: &Visit, limit: u32) -> Result<v1::ListAuditRequest, Failure> {
 
 /// All changes that match.
 pub(crate) async fn csv(visit: &Visit) -> Result<Answer, Failure> {
-    let request = request(visit, u32::MAX)?;
-    let mut rows = vec![["revision", "change", "time", "who", "from", "reason"].map(str::to_owned).to_vec()];
-    for record in visit.ask(rpc::ListAudit, &request).await?.records {
-        rows.push(vec![
-            record.revision.to_string(),
-            change(&record),
-            record.time,
-            record.who,
-            record.from,
-            record.reason,
-        ]);
-    }
-    csv_file("history.csv", &rows)
+    let row = |record: AuditRecord| {
+        Some(vec![record.revision.to_string(), change(&record), record.time, record.who, record.from, record.reason])
+    };
+    let file = CsvFile::new(visit, "history.csv", &["revision", "change", "time", "who", "from", "reason"]);
+    file.of_source(request(visit)?, row).await
 }
 
 pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
-    let (object, request) = (visit.params.text("object"), request(visit, ROWS + 1)?);
+    let (object, request) = (visit.params.text("object"), request(visit)?);
     let mut records = visit.ask(rpc::ListAudit, &request).await?.records;
     let has_more = records.len() > ROWS as usize;
     records.truncate(ROWS as usize);

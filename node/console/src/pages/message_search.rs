@@ -232,6 +232,11 @@ impl Search {
         Ok(found)
     }
 
+    /// As [`Self::run`], without refusals.
+    pub(super) async fn run_for_messages(&self, visit: &Visit, rows: u32) -> Result<Found, Failure> {
+        visit.scan(async { self.trace(visit, rows, Instant::now() + LAST_ROUND).await }).await
+    }
+
     async fn trace(&self, visit: &Visit, rows: u32, last_round: Instant) -> Result<Found, Failure> {
         let (nodes, mut all) = (&visit.visitor.nodes, MessageTraceReply::default());
         if !self.before.is_empty() {
@@ -257,7 +262,7 @@ impl Search {
                 }
                 all.messages.extend(reply.messages);
                 all.device_names.extend(reply.device_names);
-                all.unreachable.extend(reply.unreachable);
+                all.unreachable.extend(reply.unreachable.into_iter().chain(reply.arriving));
                 reply.gaps.retain(|gap| !all.gaps.contains(gap));
                 all.gaps.extend(reply.gaps);
             }

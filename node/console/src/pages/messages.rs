@@ -10,15 +10,12 @@ use super::message::{self, state};
 use super::message_search::{Found, Search, period_fields};
 use crate::failure::Failure;
 use crate::params::url;
-use crate::ui::csv::{csv_file, lacking};
 use crate::ui::forms::{Field, hidden};
 use crate::ui::parts::{badge, begin, changes, problem};
-use crate::ui::text::{count, marked, short, subject, when};
-use crate::visit::{Answer, Page, ROWS, Visit};
+use crate::ui::text::{count, marked, short, when};
+use crate::visit::{Page, ROWS, Visit};
 
-const USUAL_DAYS: i64 = 2;
-/// Rows of a CSV file. `message export` has no limit.
-const CSV_ROWS: u32 = 1000;
+pub(super) const USUAL_DAYS: i64 = 2;
 /// Keeps the list beside a message, also if no other field is set.
 const WITH_LIST: (&str, &str) = ("list", "on");
 /// The fields with which a report links here.
@@ -27,7 +24,7 @@ const OF_REPORT: [&str; 3] = ["counted", "slower-than", "within"];
 pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let id = visit.params.text("id");
     let is_only_id = !id.is_empty() && visit.params.iter().count() == 1;
-    let searched = async { if is_only_id { Ok(None) } else { find(visit, ROWS).await.map(Some) } };
+    let searched = async { if is_only_id { Ok(None) } else { find(visit).await.map(Some) } };
     let named = async { if id.is_empty() { None } else { Some(message::detail(visit, id).await) } };
     let (searched, named) = tokio::join!(searched, named);
     let status = searched.as_ref().err().map_or(http::StatusCode::OK, |failure| failure.status);
@@ -70,13 +67,13 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
 }
 
 /// An address that finds nothing may be a part of a longer address, a login or a `Message-ID`.
-async fn find(visit: &Visit, rows: u32) -> Result<(Search, Found), Failure> {
+pub(super) async fn find(visit: &Visit) -> Result<(Search, Found), Failure> {
     let mut search = Search::of(visit, visit.params.text("text"), USUAL_DAYS)?;
-    let mut found = search.run(visit, rows).await;
+    let mut found = search.run(visit, ROWS).await;
     let is_answered = found.as_ref().is_ok_and(|found| !found.is_empty() || found.is_late);
     if !is_answered && search.request.text.is_empty() && !search.address.is_empty() && !search.address.contains('*') {
         search.request.text = std::mem::take(&mut search.address);
-        found = search.run(visit, rows).await;
+        found = search.run(visit, ROWS).await;
     }
     Ok((search, found?))
 }
@@ -173,7 +170,7 @@ fn list(visit: &Visit, search: &Search, found: &Found, shown: &str) -> Markup {
                 h2 { (heading(search, found)) }
                 @if !rows.is_empty() { div.row {
                     @if may_resend { (changes(visit, "", &[begin("Send all again", "/change/resend", &resent)])) }
-                    a href=(visit.params.with("/messages.csv", &[("id", ""), ("list", "")])) { "CSV" }
+                    a href=(visit.params.with("/messages.csv", &[("id", ""), ("list", ""), ("before", "")])) { "CSV" }
                 } }
             }
             @if !rows.is_empty() { ul.list { @for (_, row) in rows { li { (row) } } } }
@@ -200,64 +197,4 @@ fn heading(search: &Search, found: &Found) -> String {
         Some(_) => format!("The newest {rows}"),
         None => rows,
     }
-}
-
-/// The messages or refusals of a search. A last row says what is missing.
-pub(crate) async fn csv(visit: &Visit) -> Result<Answer, Failure> {
-    let (search, found) = find(visit, CSV_ROWS).await?;
-    let cells = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
-    let mut rows = Vec::new();
-    let (name, command) = if search.is_for_refusals() {
-        rows.push(cells(&[
-            "time",
-            "client_ip",
-            "device",
-            "connector",
-            "user",
-            "sender",
-            "recipient",
-            "reply",
-            "cause",
-        ]));
-        for Refusal { time, client_ip, helo, connector, user, sender, recipient, reply, cause, .. } in &found.refusals {
-            rows.push(cells(&[time, client_ip, helo, connector, user, sender, recipient, reply, cause]));
-        }
-        ("refusals.csv", "posthousectl session refused has more")
-    } else {
-        rows.push(cells(&[
-            "id",
-            "received_at",
-            "status",
-            "sender",
-            "recipients",
-            "subject",
-            "client_ip",
-            "connector",
-            "size",
-            "device",
-            "held_by",
-        ]));
-        for message in &found.messages {
-            let TracedMessage { id, received_at, status, sender, client_ip, connector, held_by, .. } = message;
-            let (to, subject, size) =
-                (message.recipients.join(", "), subject(&message.subject), message.size.to_string());
-            rows.push(cells(&[
-                id,
-                received_at,
-                status,
-                sender,
-                &to,
-                &subject,
-                client_ip,
-                connector,
-                &size,
-                &found.device(message),
-                held_by,
-            ]));
-        }
-        ("messages.csv", "posthousectl message export has all")
-    };
-    rows.extend(lacking(false, &found.gaps, &found.unreachable));
-    rows.extend(found.further.map(|(_, time)| vec![format!("searched back to {time}; {command}")]));
-    csv_file(name, &rows)
 }

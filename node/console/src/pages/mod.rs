@@ -11,6 +11,7 @@ pub(crate) mod history;
 mod message;
 mod message_search;
 pub(crate) mod messages;
+pub(crate) mod messages_csv;
 pub(crate) mod nodes;
 pub(crate) mod overview;
 pub(crate) mod people;

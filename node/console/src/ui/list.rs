@@ -2,9 +2,10 @@
 
 use maud::{Markup, html};
 use posthouse_client::words::Tone;
+use posthouse_proto::v1::RecordGap;
 use posthouse_runtime::search_words::SearchWords;
 
-use super::csv::csv_file;
+use super::csv::{CsvFile, Row, Source};
 use super::parts::{Table, badge, heading};
 use super::text::{moment, short, when};
 use crate::failure::Failure;
@@ -85,17 +86,36 @@ impl List<'_> {
     }
 
     pub(crate) fn asked_file(&self, visit: &Visit) -> Option<Result<Answer, Failure>> {
-        (visit.params.text("csv") == self.file).then(|| self.file_with(visit, &[]))
+        (visit.params.text("csv") == self.file).then(|| Ok(self.file_with(visit, &[], &[])))
     }
 
-    /// The file, with further rows at its end.
-    pub(crate) fn file_with(&self, visit: &Visit, last: &[Vec<String>]) -> Result<Answer, Failure> {
-        let columns = self.headings.iter().take_while(|name| !name.starts_with('_'));
-        let mut rows = vec![columns.clone().map(|name| (*name).to_owned()).collect()];
-        let values = |row: &[Cell]| row.iter().zip(columns.clone()).map(|(cell, _)| cell.value.clone()).collect();
-        rows.extend(self.matching(visit).into_iter().map(values));
-        rows.extend_from_slice(last);
-        csv_file(self.file, &rows)
+    /// The file, whose last rows name these gaps and nodes.
+    pub(crate) fn file_with(&self, visit: &Visit, gaps: &[RecordGap], unreachable: &[String]) -> Answer {
+        let columns = self.columns();
+        let rows = self.matching(visit).into_iter().map(|row| values(row, columns.len())).collect();
+        CsvFile::new(visit, self.file, columns).of_rows(rows, gaps, unreachable)
+    }
+
+    /// The file of a list that is too long to be in `rows`. It has the order of its source.
+    pub(crate) async fn long_file<S: Source>(
+        &self,
+        visit: &Visit,
+        source: S,
+        cells: impl Fn(&S::Item) -> Vec<Cell> + Send + Sync + 'static,
+    ) -> Result<Answer, Failure> {
+        let words = SearchWords::parse(visit.params.text("find"));
+        let width = self.columns().len();
+        let row = move |item| {
+            let row = cells(&item);
+            has_words(&row, &words).then(|| values(&row, width))
+        };
+        CsvFile::new(visit, self.file, self.columns()).of_source(source, row).await
+    }
+
+    /// The headings of the file.
+    fn columns(&self) -> &[&str] {
+        let buttons = self.headings.iter().position(|name| name.starts_with('_'));
+        &self.headings[..buttons.unwrap_or(self.headings.len())]
     }
 
     pub(crate) fn table(&self, visit: &Visit) -> Result<Markup, Failure> {
@@ -111,7 +131,7 @@ impl List<'_> {
                 }
                 input name="find" value=(visit.params.text("find")) aria-label="Any text in the list" placeholder="Any text in the list";
                 button { "Find" }
-                a href=(visit.here(&[("skip", ""), ("csv", self.file)])) { "CSV" }
+                a href=(visit.here(&[("skip", ""), ("after", ""), ("csv", self.file)])) { "CSV" }
             }
         };
         let foot = (matching.len() > ROWS as usize && skip < end).then(|| {
@@ -134,8 +154,7 @@ impl List<'_> {
     fn matching(&self, visit: &Visit) -> Vec<&[Cell]> {
         let words = SearchWords::parse(visit.params.text("find"));
         let sort = visit.params.text("sort");
-        let has_text = |row: &&[Cell]| words.are_in(row.iter().map(|cell| &cell.value));
-        let mut rows: Vec<&[Cell]> = self.rows.iter().map(Vec::as_slice).filter(has_text).collect();
+        let mut rows: Vec<&[Cell]> = self.rows.iter().map(Vec::as_slice).filter(|row| has_words(row, &words)).collect();
         if let Some(column) = self.headings.iter().position(|name| *name == sort.trim_start_matches('-')) {
             let key = |cell: &Cell| (cell.value.parse::<u64>().ok(), cell.value.to_lowercase());
             rows.sort_by_cached_key(|row| row.get(column).map(key));
@@ -145,6 +164,14 @@ impl List<'_> {
         }
         rows
     }
+}
+
+fn has_words(row: &[Cell], words: &SearchWords) -> bool {
+    words.are_in(row.iter().map(|cell| &cell.value))
+}
+
+fn values(row: &[Cell], width: usize) -> Row {
+    row.iter().take(width).map(|cell| cell.value.clone()).collect()
 }
 
 fn sorting_heading(visit: &Visit, name: &str) -> Markup {

@@ -6,6 +6,7 @@ mod browser;
 mod changes;
 mod devices;
 mod json_api;
+mod lists;
 mod month;
 mod objects;
 mod one_machine;

@@ -30,12 +30,17 @@ pub(super) struct Limits {
     /// Recipients a day, by route.
     limits: HashMap<String, u64>,
     quotas: Vec<QuotaUse>,
+    /// The emptiest quotas, which the service does not list.
+    quotas_left_out: u64,
 }
 
 impl Limits {
     pub(super) async fn read(visit: &Visit, span: &Span) -> Result<Self, Failure> {
         let (days, routes, quotas) = tokio::try_join!(
-            visit.ask(rpc::Report, &ReportRequest { by: "route".to_owned(), per: "day".to_owned(), ..span.request() }),
+            visit.ask(
+                rpc::Report,
+                &ReportRequest { by: "route".to_owned(), per: "day".to_owned(), limit: u32::MAX, ..span.request() }
+            ),
             visit.ask(rpc::ListRoutes, &v1::ListRequest::default()),
             visit.ask(rpc::ListQuotas, &v1::ListRequest::default()),
         )?;
@@ -45,7 +50,8 @@ impl Limits {
             .iter()
             .filter(|route| route.recipients_per_day_total() > 0 && !values(&route.smart_hosts).is_empty());
         let limits = limited.map(|route| (route.name.clone(), route.recipients_per_day_total().into())).collect();
-        Ok(Self { days, limits, quotas: quotas.quotas })
+        let quotas_left_out = quotas.clients.saturating_sub(quotas.quotas.len() as u64);
+        Ok(Self { days, limits, quotas: quotas.quotas, quotas_left_out })
     }
 
     /// Shows the route that came nearest to its limit, or else the busiest route.
@@ -142,11 +148,18 @@ impl Limits {
                 Cell::text(quota.set_by.replace('/', " ")),
             ]
         };
+        let mut rows: Vec<Vec<Cell>> = self.quotas.iter().map(row).collect();
+        if self.quotas_left_out > 0 {
+            rows.push(vec![Cell::text(format!(
+                "Incomplete: {} not listed",
+                count(self.quotas_left_out, "emptier quota")
+            ))]);
+        }
         Listing {
             title: "Use of quotas".to_owned(),
             note: "Quotas count the last hour and the last 24 hours, whatever the period of the report is.",
             headings: vec!["Device or login", "Recipients", "Quota", "Within", "Set by"],
-            rows: self.quotas.iter().map(row).collect(),
+            rows,
             command: Command::new("quota list"),
             gaps: Vec::new(),
             unreachable: self.days.unreachable,

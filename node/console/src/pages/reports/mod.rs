@@ -22,7 +22,6 @@ use posthouse_runtime::shutdown::run_blocking;
 
 use super::period::shown;
 use crate::failure::Failure;
-use crate::ui::csv::lacking;
 use crate::ui::list::List;
 use crate::ui::parts::{answer, answered, icon, record_gaps};
 use crate::ui::text::{count, text};
@@ -206,7 +205,10 @@ pub(crate) async fn list(visit: &Visit) -> Result<Answer, Failure> {
         empty: "Nothing was counted.",
     };
     if !visit.params.text("csv").is_empty() {
-        return list.file_with(visit, &lacking(false, &gaps, &unreachable));
+        return match Dimension::of_list(visit.params.text("of")) {
+            Some(dimension) if list.rows.len() > NAMES_MAX => dimension.long_file(visit, span, &list).await,
+            _ => Ok(list.file_with(visit, &gaps, &unreachable)),
+        };
     }
     let content = html! {
         div { h1 { (title) } p.muted { "From the " a href=(span.address("/reports", &[])) { "report of " (span.words()) } ". " (note) } }
@@ -235,8 +237,9 @@ async fn listing(visit: &Visit, span: Span) -> Result<(&'static str, Listing), F
         "logins" => ("report-logins.csv", by_name(LOGINS, span).await?),
         "connectors" => ("report-connectors.csv", by_name(CONNECTORS, span).await?),
         encryption::LIST_NAME => {
+            let names_max = if visit.params.text("csv").is_empty() { NAMES_MAX } else { u32::MAX as usize };
             let (counts, old) = tokio::try_join!(
-                DEVICES.read(visit, &span, Counted::Accepted, NAMES_MAX),
+                DEVICES.read(visit, &span, Counted::Accepted, names_max),
                 encryption::old_handshakes(visit, &span)
             )?;
             let level = visit.params.owned("level");

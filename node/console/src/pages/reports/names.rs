@@ -9,15 +9,16 @@ use super::parts::{FEW, LIST, Listing, card, footer, plain, share};
 use super::span::{Counted, Span};
 use crate::failure::Failure;
 use crate::params::url;
-use crate::ui::list::Cell;
+use crate::ui::list::{Cell, List};
 use crate::ui::text::{count, cut};
-use crate::visit::Visit;
+use crate::visit::{Answer, Visit};
 
-/// Names in a list. The other names are one row.
+/// Names in a list on a page. The other names are one row.
 pub(super) const NAMES_MAX: usize = 10_000;
 /// From this share of failures on, their number is highlighted.
 const MANY_FAILED_PER_CENT: u64 = 3;
 
+#[derive(Clone, Copy)]
 pub(super) struct Dimension {
     /// The word of the service.
     by: &'static str,
@@ -94,10 +95,6 @@ impl Dimension {
 
     pub(super) fn list(&self, span: &Span, reply: ReportReply) -> Listing {
         let is_device = self.by == DEVICES.by;
-        let row = |row: &ReportRow| {
-            let names = [self.name(span, row)].into_iter().chain(is_device.then(|| Cell::text(&row.name)));
-            names.chain(Counted::ALL.map(|counted| self.number(span, row, counted))).collect()
-        };
         Listing {
             title: format!("Mail by {}", self.by),
             note: if is_device {
@@ -105,16 +102,34 @@ impl Dimension {
             } else {
                 "The list also has names without an accepted message, such as those that were only refused."
             },
-            headings: [self.heading]
-                .into_iter()
-                .chain(is_device.then_some("Address"))
-                .chain(Counted::HEADINGS)
-                .collect(),
-            rows: reply.rows.iter().map(row).collect(),
+            headings: self.headings(),
+            rows: reply.rows.iter().map(|row| self.cells(span, row)).collect(),
             command: span.command().option("by", self.by),
             gaps: reply.gaps,
             unreachable: reply.unreachable,
         }
+    }
+
+    /// The file of `list` with all names.
+    pub(super) async fn long_file(self, visit: &Visit, span: Span, list: &List<'_>) -> Result<Answer, Failure> {
+        let request = ReportRequest { by: self.by.to_owned(), ..span.request() };
+        list.long_file(visit, request, move |row| self.cells(&span, row)).await
+    }
+
+    /// The dimension of the list with this name.
+    pub(super) fn of_list(list: &str) -> Option<Self> {
+        [DEVICES, SENDERS, DOMAINS, LOGINS, CONNECTORS].into_iter().find(|dimension| dimension.list == list)
+    }
+
+    fn headings(&self) -> Vec<&'static str> {
+        let address = (self.by == DEVICES.by).then_some("Address");
+        [self.heading].into_iter().chain(address).chain(Counted::HEADINGS).collect()
+    }
+
+    fn cells(&self, span: &Span, row: &ReportRow) -> Vec<Cell> {
+        let address = (self.by == DEVICES.by).then(|| Cell::text(&row.name));
+        let numbers = Counted::ALL.map(|counted| self.number(span, row, counted));
+        [self.name(span, row)].into_iter().chain(address).chain(numbers).collect()
     }
 
     fn name(&self, span: &Span, row: &ReportRow) -> Cell {

@@ -15,6 +15,8 @@ use crate::ui::parts::badge;
 use crate::ui::text::{local, marked};
 use crate::visit::Visit;
 
+const FILE: &str = "/messages.csv";
+
 struct Row<'a> {
     address: String,
     title: String,
@@ -42,7 +44,7 @@ pub(super) fn card(visit: &Visit, search: &Search, found: &Found, rows_max: usiz
     html! { section.card {
         header {
             h2 { "Messages" @if is_cut { " " span.muted.plain { "the newest " (rows_max) } } }
-            @if !rows.is_empty() { a href=(listed(visit, search, "/messages.csv", ("text", word))) { "CSV" span.unseen { " of messages" } } }
+            @if !rows.is_empty() { a href=(listed(visit, search, FILE, ("text", word))) { "CSV" span.unseen { " of messages" } } }
         }
         form.period.bar action="/search" {
             (hidden(visit, "q", "")) (hidden(visit, "kind", "all")) (period_fields(visit, &search.since_text)) button { "Show" }
@@ -124,7 +126,7 @@ fn listed(visit: &Visit, search: &Search, path: &str, field: (&str, &str)) -> St
             ("since", &search.since_text),
             ("until", until),
             ("status", &search.filter.status),
-            ("before", &search.before),
+            ("before", if path == FILE { "" } else { &search.before }),
         ],
     )
 }

@@ -21,7 +21,7 @@ use crate::ui::list::{Cell, List};
 use crate::ui::parts::{answer, answered, badge, mark};
 use crate::ui::text::{capital, count, marked, short, when};
 use crate::visit::{Answer, Page, Visit};
-use objects::{Hit, Kind};
+use objects::{Hit, Kind, Objects, RANGES, range_hit};
 
 const USUAL_DAYS: i64 = 7;
 /// Rows of each kind, while all kinds are shown.
@@ -77,14 +77,40 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     };
     match one_kind {
         Some((headings, rows)) => {
-            List { file: FILE, title: &capital(chosen), headings, rows, empty: "Nothing matches." }
-                .answer(visit, around)
+            let list = List { file: FILE, title: &capital(chosen), headings, rows, empty: "Nothing matches." };
+            if visit.params.text("csv") == FILE {
+                file(visit, &list, &devices, &objects).await
+            } else {
+                list.answer(visit, around)
+            }
         }
         None => Ok(Answer::Page(around(html! {
             @if devices.matched > 0 { (device_card(visit, &devices.devices, word)) }
             @if !objects.kinds.is_empty() { div.halves { @for kind in &objects.kinds { (object_card(visit, kind, word)) } } }
             (messages::card(visit, &search, &found, FEW))
         }))),
+    }
+}
+
+/// All hits of the chosen kind. `list` has only the first of many devices or ranges.
+async fn file(
+    visit: &Visit,
+    list: &List<'_>,
+    devices: &v1::ListDevicesReply,
+    objects: &Objects,
+) -> Result<Answer, Failure> {
+    let word = visit.params.owned("q");
+    match visit.params.text("kind") {
+        kind if kind == DEVICES[1] && devices.is_cut => {
+            let request = v1::ListDevicesRequest { text: word.clone(), ..Default::default() };
+            list.long_file(visit, request, move |device| device_cells(device, &word)).await
+        }
+        kind if kind == DEVICES[1] => Ok(list.file_with(visit, &devices.gaps, &devices.unreachable)),
+        kind if kind == RANGES[1] && objects.unfinished.contains(&RANGES[1]) => {
+            let request = v1::ListAllowlistEntriesRequest { text: word.clone(), ..Default::default() };
+            list.long_file(visit, request, move |range| hit_cells(&range_hit(range), &word)).await
+        }
+        _ => Ok(list.file_with(visit, &[], &[])),
     }
 }
 

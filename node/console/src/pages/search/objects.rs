@@ -13,7 +13,8 @@ use crate::params::url;
 use crate::sitemap::{DAILY, GROUPS, Section};
 use crate::visit::{ROWS, Visit};
 
-/// Pages of aliases that are read.
+pub(super) const RANGES: [&str; 2] = ["range", "ranges"];
+/// Pages of aliases that are read, unless a file is asked for.
 const ALIAS_PAGES_MAX: usize = 5;
 
 pub(super) struct Hit {
@@ -71,14 +72,8 @@ impl Objects {
         });
         let request = v1::ListAllowlistEntriesRequest { text: text.to_owned(), limit: ROWS, ..Default::default() };
         let ranges = visit.ask(rpc::ListAllowlistEntries, &request).await;
-        self.unfinished.extend(ranges.as_ref().is_ok_and(|reply| reply.more).then_some("ranges"));
-        self.add(["range", "ranges"], "in", ranges.map(|reply| reply.entries), |one| {
-            hit(
-                url("/connector", &[("name", &one.connector), ("find", &one.range)]),
-                &one.range,
-                &[&one.note, &one.owner, &one.ticket],
-            )
-        });
+        self.unfinished.extend(ranges.as_ref().is_ok_and(|reply| reply.more).then_some(RANGES[1]));
+        self.add(RANGES, "in", ranges.map(|reply| reply.entries), |one| range_hit(&one));
         self.add(["directory", "directories"], "people", all!(visit, ListDirectories.directories), |one| {
             listed(Section::Directories, &one.name, &[&values(&one.servers).join(", ")])
         });
@@ -125,7 +120,8 @@ impl Objects {
 
     async fn aliases(&mut self, visit: &Visit) -> Result<Vec<v1::AddressRule>, Failure> {
         let (mut found, mut after) = (Vec::new(), String::new());
-        for _ in 0..ALIAS_PAGES_MAX {
+        let pages_max = if visit.params.text("csv").is_empty() { ALIAS_PAGES_MAX } else { usize::MAX };
+        for _ in 0..pages_max {
             let request = v1::ListAddressRulesRequest { kind: "alias".to_owned(), after, ..Default::default() };
             let reply = visit.ask(rpc::ListAddressRules, &request).await?;
             found.extend(reply.rules.into_iter().filter(|one| self.words.are_in(one.to.iter().chain([&one.pattern]))));
@@ -153,6 +149,11 @@ impl Objects {
             self.kinds.push(Kind { nouns, icon, hits });
         }
     }
+}
+
+pub(super) fn range_hit(entry: &v1::AllowlistEntry) -> Hit {
+    let address = url("/connector", &[("name", &entry.connector), ("find", &entry.range)]);
+    hit(address, &entry.range, &[&entry.note, &entry.owner, &entry.ticket])
 }
 
 /// An object that is a row on the page of its kind.

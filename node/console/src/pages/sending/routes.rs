@@ -11,7 +11,6 @@ use posthouse_proto::v1::{self, Route};
 
 use crate::failure::Failure;
 use crate::ui::command::Command;
-use crate::ui::csv::lacking;
 use crate::ui::forms::{Field, hidden};
 use crate::ui::list::{Cell, List};
 use crate::ui::next_hop::destination;
@@ -20,13 +19,16 @@ use crate::ui::remedies::warnings;
 use crate::ui::text::{sentence, text};
 use crate::visit::{Answer, Page, Visit};
 
+const FILE: &str = "routes.csv";
 const DAY_MS: i64 = 24 * 3_600_000;
 /// Time limit for the test of a route.
 const TEST_TIMEOUT_MS: u64 = 30_000;
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     let (by, since_ms) = ("route".to_owned(), Some(jiff::Timestamp::now().as_millisecond() - DAY_MS));
-    let filter = Some(v1::QueueRequest { in_pages: true, ..Default::default() });
+    // A page counts the queue for a second, and a file counts all of it.
+    let is_file = visit.params.text("csv") == FILE;
+    let filter = Some(v1::QueueRequest { in_pages: !is_file, ..Default::default() });
     let waiting = v1::QueueShapeRequest { filter, by: by.clone(), ..Default::default() };
     let (routes, queue, day, older) = tokio::try_join!(
         visit.ask(rpc::ListRoutes, &v1::ListRequest::default()),
@@ -36,15 +38,15 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     )?;
     let settled = older.records.first().map_or(0, |record| record.revision);
     let list = List {
-        file: "routes.csv",
+        file: FILE,
         title: "Next hops",
         headings: &["Route", "Goes to", "State", "Waiting", "Last error", "_Changes"],
         rows: routes.routes.iter().map(|route| row(visit, route, &queue, &day, settled)).collect(),
         empty: "There is no route, so messages wait.",
     };
     let (unreachable, is_cut) = ([queue.unreachable.as_slice(), &day.unreachable].concat(), !queue.more.is_empty());
-    if visit.params.text("csv") == list.file {
-        return list.file_with(visit, &lacking(is_cut, &day.gaps, &unreachable));
+    if is_file {
+        return Ok(list.file_with(visit, &day.gaps, &unreachable));
     }
     let lead = "A message takes the route with the narrowest match for its recipient's domain; among equal routes, that with the lowest cost.";
     let content = html! {
