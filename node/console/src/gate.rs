@@ -148,7 +148,9 @@ async fn page(
         Ok((answer, shared.for_badge().await.or(devices)))
     })
     .await?;
-    trail::record_page(&visit, route.search, &answer).await?;
+    if let Some(entry) = trail::entry(&visit, route.search, &answer) {
+        trail::record(&visit, entry).await?;
+    }
     let answer = answer.unwrap_or_else(|failure| Answer::Page(frame::failure_page(&failure, route.section)));
     let refused = devices.and_then(|devices| Some(devices.totals.as_ref()?.refused)).unwrap_or(0);
     let setup = visit.progress().await;

@@ -12,36 +12,51 @@ use crate::params::Params;
 use crate::visit::{Answer, Visit};
 
 /// Fields that only arrange what was found. A further page of a list is the same search.
-const ARRANGING: [&str; 6] = ["skip", "sort", "list", "csv", "before", "kind"];
+const ARRANGING: [&str; 5] = ["skip", "sort", "list", "csv", "before"];
 /// Begins the fields that have the place of a further page.
 const AFTER: &str = "after";
 
-/// Records a page before it is sent. `search` is its name in the trail, if it searches.
-pub(crate) async fn record_page(
-    visit: &Visit,
-    search: Option<&str>,
-    answer: &Result<Answer, Failure>,
-) -> Result<(), Failure> {
+/// The entry for an answer, if it gets one. `search` is the page's name in the trail, if it searches.
+pub(crate) fn entry(visit: &Visit, search: Option<&str>, answer: &Result<Answer, Failure>) -> Option<RecordRequest> {
     let (status, page, error) = match answer {
         Ok(Answer::Page(page)) => (page.status, Some(page), String::new()),
-        Ok(_) => return Ok(()),
+        Ok(Answer::Csv { name, .. }) => return Some(download(visit, Kind::Download, name, 0)),
+        // The node has recorded the backup.
+        Ok(Answer::File { .. } | Answer::Redirect(..)) => return None,
         Err(failure) => (failure.status, None, failure.problem.code.clone()),
     };
-    let request = if status == StatusCode::FORBIDDEN && !visit.may(Task::Administer) {
+    if status == StatusCode::FORBIDDEN && !visit.may(Task::Administer) {
         // A form may have a secret, so its fields are left out.
         let fields = [("page".to_owned(), visit.path.clone())].into();
-        RecordRequest { kind: Kind::Refusal.into(), fields, ..Default::default() }
-    } else if let Some(search) = search {
-        // A page that refreshes itself is recorded with that address, so that its refreshes are repeats.
-        let refreshed = page.and_then(|page| page.source.as_deref()?.split_once('?'));
-        let refreshed = refreshed.map(|(_, query)| Params::parse(query.as_bytes()));
-        let count = page.map_or(0, |page| page.found as u64);
-        RecordRequest { search: search.to_owned(), count, error, ..asked(refreshed.as_ref().unwrap_or(&visit.params)) }
-    } else {
-        return Ok(());
-    };
-    VisitorsClient::new(visit.console.transport.clone()).record(visit.request(request)).await?;
+        return Some(RecordRequest { kind: Kind::Refusal.into(), fields, ..Default::default() });
+    }
+
+    // A page that refreshes itself is recorded with that address, so that its refreshes are repeats.
+    let refreshed = page.and_then(|page| page.source.as_deref()?.split_once('?'));
+    let refreshed = refreshed.map(|(_, query)| Params::parse(query.as_bytes()));
+    let count = page.map_or(0, |page| page.found as u64);
+    Some(RecordRequest {
+        search: search?.to_owned(),
+        count,
+        error,
+        ..asked(refreshed.as_ref().unwrap_or(&visit.params))
+    })
+}
+
+/// Adds rows to the entry of a download, before they are sent.
+pub(crate) async fn record_rows(visit: &Visit, file: &str, rows: u64) -> Result<(), Failure> {
+    record(visit, download(visit, Kind::MoreRows, file, rows)).await
+}
+
+pub(crate) async fn record(visit: &Visit, entry: RecordRequest) -> Result<(), Failure> {
+    VisitorsClient::new(visit.console.transport.clone()).record(visit.request(entry)).await?;
     Ok(())
+}
+
+fn download(visit: &Visit, kind: Kind, file: &str, count: u64) -> RecordRequest {
+    let mut entry = RecordRequest { kind: kind.into(), count, ..asked(&visit.params) };
+    entry.fields.insert("file".to_owned(), file.to_owned());
+    entry
 }
 
 /// The fields of an address that select something.

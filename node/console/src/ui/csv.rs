@@ -20,6 +20,7 @@ use super::text::count;
 use crate::failure::Failure;
 use crate::limits::{download_turn, in_time};
 use crate::response::CutShort;
+use crate::trail;
 use crate::visit::{Answer, Visit};
 
 /// Bytes that go to the socket together.
@@ -119,7 +120,17 @@ impl CsvFile {
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, CutShort> {
         // Lets the socket send the previous chunk, and lets this thread serve mail.
         tokio::task::yield_now().await;
-        self.write_rows();
+        let rows = self.write_rows();
+        if rows > 0
+            && let Err(failure) = trail::record_rows(&self.visit, self.name, rows).await
+        {
+            // No row leaves without its entry in the audit trail.
+            self.unsent.clear();
+            self.rows = Box::new(std::iter::empty());
+            self.rows_written -= rows;
+            self.write_failure(&failure);
+            self.next = Next::Abort;
+        }
         if self.unsent.is_empty() {
             match std::mem::replace(&mut self.next, Next::End) {
                 Next::Part(source) => {
@@ -144,13 +155,16 @@ impl CsvFile {
         Ok(())
     }
 
-    fn write_rows(&mut self) {
+    /// Returns how many it has written.
+    fn write_rows(&mut self) -> u64 {
+        let before = self.rows_written;
         while self.unsent.len() < CHUNK_BYTES
             && let Some(row) = self.rows.next()
         {
             write_row(&mut self.unsent, &row);
             self.rows_written += 1;
         }
+        self.rows_written - before
     }
 
     fn write_missing(&mut self) {
