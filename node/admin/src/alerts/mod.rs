@@ -12,7 +12,7 @@ use std::time::Duration;
 use posthouse_core::raft::ProposeError;
 use posthouse_policy::route::Alert;
 use posthouse_policy::setting::Record;
-use posthouse_policy::state::{Change, ClusterState, Feature, SecretName};
+use posthouse_policy::state::{Change, Feature, SecretName, StateView};
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
@@ -126,14 +126,18 @@ pub(super) async fn notify(context: &Context, key: &str, text: &str) {
     futures_util::future::join_all(sends).await;
 }
 
-/// Sends a last notice to each receiver of `before` that would no longer get the notices of [`notify`].
-pub(super) async fn notify_silenced(context: &Context, before: &ClusterState, actor: &Actor) {
+/// After a call of a browser, sends a last notice to each receiver that would no longer get the notices of [`notify`].
+pub(super) async fn notify_silenced(context: &Context, before: &StateView, actor: &Actor) {
     let view = context.view();
+    let mut changes = view.state.audit.range(before.revision + 1..);
+    if actor.signed_in_at_ms.is_none() || !changes.any(|(_, change)| change.who == actor.who) {
+        return;
+    }
     let is_silenced = |old: &&Alert| {
         let new = view.state.alerts.get(&old.name).map(|found| &found.value);
         !old.mail_risks_only && new.is_none_or(|new| new.mail_risks_only || new.sealed_url != old.sealed_url)
     };
-    let sends = before.alerts.values().map(|found| &*found.value).filter(is_silenced).map(|alert| async move {
+    let sends = before.state.alerts.values().map(|found| &*found.value).filter(is_silenced).map(|alert| async move {
         let Actor { who, from, .. } = actor;
         let text = format!("{who} removed, redirected or narrowed alert {} in the console, from {from}", alert.name);
         if let Err(error) =

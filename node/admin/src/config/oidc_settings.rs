@@ -9,21 +9,11 @@ use tonic::Status;
 
 use crate::context::Context;
 use crate::problem::{internal, invalid, not_found};
+use crate::rights::missing_for_oidc;
 
 const SECRET_BYTES_MAX: usize = 1024;
 const EXAMPLE: &str =
     "posthousectl settings set oidc_issuer=URL oidc_client_id=ID oidc_roles=VALUE=helpdesk --oidc-secret-file FILE";
-
-/// The first setting that a sign-in by OpenID Connect needs and lacks.
-pub(crate) fn missing(settings: &Settings) -> Option<&'static str> {
-    let needed = [
-        ("oidc_issuer", settings.oidc_issuer.is_empty()),
-        ("oidc_client_id", settings.oidc_client_id.is_empty()),
-        ("oidc_roles", settings.oidc_roles.is_empty()),
-        ("console_url", settings.console_url.is_empty()),
-    ];
-    needed.into_iter().find(|(_, is_missing)| *is_missing).map(|(key, _)| key)
-}
 
 /// Checks a change of the settings `before`, and adds the sealed secret. Returns warnings.
 pub(crate) fn complete(
@@ -79,7 +69,7 @@ pub(crate) fn complete(
         ))
         .step("let oidc_role_claim name roles or groups")
     });
-    let lacking = match missing(&after) {
+    let lacking = match missing_for_oidc(&after) {
         Some("oidc_issuer") => None,
         Some(key) => {
             let warning = Warning::remark(format!("a sign-in by OpenID Connect also needs {key}"));

@@ -23,12 +23,11 @@ use tonic::{Request, Response, Status};
 use super::links::new_sign_in;
 use super::oidc::{Person, Provider, has_begun};
 use crate::cluster::administrators::check_name;
-use crate::config::oidc_settings::missing;
 use crate::context::Context;
 use crate::peers::await_revision;
 use crate::problem::{carried, problem, reject, status};
 use crate::records::audit;
-use crate::rights::{Actor, Right, authorize, bearer, signed_in};
+use crate::rights::{Actor, Right, authorize, bearer, missing_for_oidc, signed_in};
 use crate::write::write;
 
 /// How long a sign-in waits for its turn to hash a password.
@@ -252,7 +251,7 @@ impl Visitors for VisitorsService {
         let (view, raft) = (self.context.view(), self.context.raft.status());
         let (state, settings) = (&view.state, &view.state.settings);
         // The provider sends the browser back to `console_url`, so the cookie of the sign-in must be set there.
-        let oidc_url = missing(settings)
+        let oidc_url = missing_for_oidc(settings)
             .map_or_else(|| format!("{}/sign-in/oidc", settings.console_url.trim_end_matches('/')), |_| String::new());
         let stranger = v1::Visitor {
             has_passwords: settings.console_passwords,

@@ -17,12 +17,16 @@ use posthouse_proto::rpc::{AdminCall, AdminHandler, AdminServer, EncodedReplies}
 use tonic::transport::server::Router;
 use tonic::{Request, Status};
 
+use crate::alerts;
 use crate::context::{Context, ContextSlot};
 use crate::problem::{problem, reject, status};
 use crate::records::audit;
 use crate::rights::{Actor, Right, authorize};
 
 pub(crate) use calls::lowest_right;
+
+const MAY_CHANGE_ALERTS: [AdminCall; 5] =
+    [AdminCall::PutAlert, AdminCall::DeleteAlert, AdminCall::ChangeConfiguration, AdminCall::Undo, AdminCall::Rollback];
 
 #[derive(Clone)]
 pub struct AdminService {
@@ -86,10 +90,14 @@ impl AdminHandler for AdminService {
             let (metadata, extensions, encoded) = request.into_parts();
             let head = Request::from_parts(metadata, extensions, ());
             let (context, actor) = self.admit(&head)?;
+            let before = context.view();
             let answer = match actor.needs(calls::right_for(call, &encoded)) {
                 Ok(()) => calls::handler(call)(&context, &actor, &head, encoded).await,
                 Err(refusal) => Err(refusal),
             };
+            if MAY_CHANGE_ALERTS.contains(&call) {
+                Box::pin(alerts::notify_silenced(&context, &before, &actor)).await;
+            }
             if answer.as_ref().is_err_and(audit::is_refusal) && !actor.is_for_page {
                 audit::refusal(&context, &actor, &serde_json::json!({"call": format!("{call:?}")}));
             }

@@ -7,9 +7,8 @@ use posthouse_policy::state::{
 };
 use tonic::Status;
 
-use crate::config::oidc_settings::missing;
 use crate::problem::reject;
-use crate::rights::Actor;
+use crate::rights::{Actor, missing_for_oidc};
 
 /// Refuses the command of a browser if it breaks a rule.
 pub(super) fn check(actor: &Actor, view: &StateView, command: &Command) -> Result<(), Status> {
@@ -65,7 +64,7 @@ pub(crate) fn keep_an_admin(before: &ClusterState, after: &ClusterState, now_ms:
 
 fn can_act(person: &Administrator, settings: &Settings, now_ms: i64) -> bool {
     let has_password = settings.console_passwords && !person.password_phc.is_empty();
-    let has_provider = !person.oidc_subject.is_empty() && missing(settings).is_none();
+    let has_provider = !person.oidc_subject.is_empty() && missing_for_oidc(settings).is_none();
     person.role == AdministratorRole::Admin
         && person.is_active(now_ms)
         && (has_password || has_provider || !person.public_key.is_empty())

@@ -87,17 +87,9 @@ pub(super) async fn write(
         }
         (revision, outcome)
     } else {
-        let before = context.view();
-        let may_silence = matches!(
-            command.change,
-            Change::PutAlert { .. } | Change::DeleteAlert { .. } | Change::Undo { .. } | Change::Rollback { .. }
-        );
         let committed = context.raft.propose(command).await.map_err(|error| not_committed(&error))?;
         // The leader answers before a follower has applied the change, and the caller's next request reads it here.
         context.raft.await_published(committed.revision, CATCH_UP_TIMEOUT).await;
-        if may_silence && actor.signed_in_at_ms.is_some() {
-            Box::pin(crate::alerts::notify_silenced(context, &before.state, actor)).await;
-        }
         (committed.revision, committed.outcome)
     };
     warnings.extend(outcome.warnings());
