@@ -195,6 +195,8 @@ fn upgrade_under_load(old: &Path, level: u32) {
         change_program(&mut cluster, back[0], old);
         if level == 4 {
             assert_found_by_words(&cluster, back[1], for_old.len());
+            // The older node would ignore the flag, and report a success.
+            cluster.own_ctl(back[0]).says("user disable admin --cascade --yes", 2, &["does not know --cascade"]);
         }
         back[1..].iter().for_each(|index| change_program(&mut cluster, *index, old));
         if level >= 3 {
