@@ -23,6 +23,7 @@ use crate::trial::Trial;
 
 const HELPDESK: &str = "the helpdesk retries one message, and adds one address with a note to the connectors in the \
                         setting helpdesk_connectors";
+pub(crate) const NAME_CHARS_MAX: usize = 128;
 /// A browser that was left open must not yield the keys of the cluster.
 const SIGN_IN_AGE_MAX_MS: i64 = 10 * 60_000;
 
@@ -111,6 +112,13 @@ fn more_than_a_device(view: &StateView, request: &v1::AddAllowlistEntriesRequest
         !(is_for_all || is_internal || state.settings.helpdesk_connectors.contains(&found.connector.name))
     })?;
     Some(format!("{range} is listed already, in {} of connector {}", overruled.range, overruled.connector.name))
+}
+
+/// Accepts the names that directories have, such as `first.last@corp.example`. A name is also that of a file. The names
+/// of other callers, such as `local:0`, are none.
+pub(crate) fn is_administrator_name(name: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._@".contains(c);
+    (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_allowed) && !name.starts_with('.')
 }
 
 /// The secret of an `authorization: Bearer …` header.

@@ -16,10 +16,8 @@ use super::derived_access::{self, Sessions};
 use super::join::authority;
 use crate::context::Context;
 use crate::problem::{internal, not_found, reject};
-use crate::rights::Actor;
+use crate::rights::{Actor, NAME_CHARS_MAX, is_administrator_name};
 use crate::write::write;
-
-const NAME_CHARS_MAX: usize = 128;
 
 fn role(text: &str) -> Result<AdministratorRole, Status> {
     AdministratorRole::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| {
@@ -27,10 +25,8 @@ fn role(text: &str) -> Result<AdministratorRole, Status> {
     })
 }
 
-/// Accepts the names that directories have, such as `first.last@corp.example`. A name is also that of a file.
 pub(crate) fn check_name(name: &str) -> Result<(), Status> {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._@".contains(c);
-    if (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_allowed) && !name.starts_with('.') {
+    if is_administrator_name(name) {
         return Ok(());
     }
     let cause =

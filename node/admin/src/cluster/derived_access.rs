@@ -2,17 +2,18 @@
 //! or their tokens have made. A change that takes a right from the administrator names this access, and with `cascade`
 //! ends it. It uses the ordinary changes, so it works at every feature level.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use posthouse_client::advice;
 use posthouse_policy::advice::{Warning, WarningKind, command};
-use posthouse_policy::state::{Change, ClusterState, SignInKind};
+use posthouse_policy::state::{Administrator, AuditEvent, Change, ClusterState, SignIn, SignInKind, Versioned};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use tonic::{Code, Status};
 
 use crate::context::Context;
-use crate::rights::Actor;
+use crate::rights::{Actor, is_administrator_name};
 use crate::trial::Trial;
 use crate::write::browser_guard::keep_an_admin;
 use crate::write::write;
@@ -76,7 +77,7 @@ pub(crate) async fn withdraw(
         derived.extend(late);
     }
 
-    let notices = notices(&after.state, name, &derived, &options).into_iter().chain(added_people(&view.state, &makers));
+    let notices = notices(&after.state, name, &derived, &options).into_iter().chain(doubts(&view.state, &makers));
     let all = advice::of_change(&reply).into_iter().chain(notices.map(|notice| advice::warning_out(&notice)));
     advice::set(&mut reply, all);
     Ok(reply)
@@ -135,10 +136,7 @@ fn find(state: &ClusterState, makers: &[String]) -> Vec<Derived> {
         let (sign_in, ending) = (&found.value, Change::EndSignIn { sha256: sha256.clone() });
         let (user, from) = (&sign_in.user, &sign_in.from);
         if sign_in.kind == SignInKind::Invitation {
-            // Only the history has the inviter.
-            let inviter = state.audit.get(&found.revision).map(|record| &record.who);
-            let inviter = inviter.or_else(|| Some(&state.administrators.get(user)?.value.created_by));
-            if let Some(inviter) = inviter.filter(|inviter| makers.contains(inviter)) {
+            if let Some(inviter) = inviter(state, found).filter(|inviter| makers.contains(inviter)) {
                 let words = format!("the invitation of {user}, made by {inviter},");
                 all.push(Derived { noun: "invitation", name: user.clone(), words, ending });
             }
@@ -187,7 +185,7 @@ fn notices(after: &ClusterState, name: &str, derived: &[Derived], options: &v1::
     let mut notices: Vec<Warning> = derived.iter().map(notice).collect();
 
     if options.cascade {
-        let summary = format!("no token, invitation or session that stems from {name} remains");
+        let summary = format!("no token, invitation or session that is known to stem from {name} remains");
         notices.push(Warning::new(WarningKind::AccessEnded, summary).about("user", name));
     } else if derived.iter().any(stays) {
         let verb = if after.administrators.contains_key(name) { "set" } else { "remove" };
@@ -198,18 +196,66 @@ fn notices(after: &ClusterState, name: &str, derived: &[Derived], options: &v1::
     notices
 }
 
-/// Other people are never removed with the person who added them.
-fn added_people(state: &ClusterState, makers: &[String]) -> Option<Warning> {
+/// The access that may stem from the person too, and is never ended with them.
+fn doubts(state: &ClusterState, makers: &[String]) -> Vec<Warning> {
+    let mut doubts: Vec<Warning> = people(state, makers).into_iter().collect();
+    let was_removed = |name: &&String| {
+        is_administrator_name(name) && !state.administrators.contains_key(*name) && !makers.contains(name)
+    };
+    let tokens = state.administrators.values().filter(|found| found.value.is_script());
+    let of_tokens = tokens.map(|found| &found.value.created_by);
+    let of_join_tokens = state.join_tokens.values().map(|found| &found.value.created_by);
+    let of_invitations = state.sign_ins.values().filter_map(|found| inviter(state, found));
+    let removed: BTreeSet<&String> =
+        of_tokens.chain(of_join_tokens).chain(of_invitations).filter(was_removed).collect();
+    for name in removed {
+        let left = find(state, &self::makers(state, name));
+        if !left.is_empty() {
+            let words: Vec<&str> = left.iter().map(|one| one.words.trim_end_matches(',')).collect();
+            let warning =
+                Warning::remark(format!("{name} was removed earlier, and left access whose origin is unknown"));
+            let cascade = command!("posthousectl user remove", name, "--cascade");
+            doubts.push(warning.because(words.join("; ")).remedy("to end it", cascade));
+        }
+    }
+    doubts
+}
+
+/// The people whose certificate or last invitation has passed through the hands of the person.
+fn people(state: &ClusterState, makers: &[String]) -> Option<Warning> {
+    let mut inviters = BTreeMap::new();
+    for record in state.audit.values() {
+        if let Some(AuditEvent::Invited { user }) = record.event() {
+            inviters.insert(user, &record.who);
+        }
+    }
+    let has_passed = |one: &&Administrator| {
+        let inviter = inviters.get(&one.name).copied().unwrap_or(&one.created_by);
+        !one.public_key.is_empty() && makers.contains(&one.created_by)
+            || !one.password_phc.is_empty() && makers.contains(inviter)
+    };
     let all = state.administrators.values().map(|found| &found.value);
-    let added = all.filter(|one| makers.contains(&one.created_by) && !makers.contains(&one.name));
-    let able =
-        added.filter(|one| one.is_active(now_ms()) && !(one.password_phc.is_empty() && one.public_key.is_empty()));
-    let names: Vec<String> = able.map(|one| format!("{} ({})", one.name, one.role_name())).collect();
+    let others = all.filter(|one| one.is_active(now_ms()) && !makers.contains(&one.name));
+    let names: Vec<String> =
+        others.filter(has_passed).map(|one| format!("{} ({})", one.name, one.role_name())).collect();
     if names.is_empty() {
         return None;
     }
+    let summary =
+        format!("these people got their certificate or invitation from {}, and keep their access", makers.first()?);
+    let reset = command!("posthousectl user invite NAME --end-password");
     Some(
-        Warning::remark(format!("these people were added by {}, and keep their access", makers.first()?))
-            .because(names.join(", ")),
+        Warning::remark(summary)
+            .because(names.join(", "))
+            .remedy("if another person may have chosen a password", reset),
     )
+}
+
+/// Who has made this sign-in, if it is an invitation. Only the history has that.
+fn inviter<'a>(state: &'a ClusterState, found: &Versioned<SignIn>) -> Option<&'a String> {
+    if found.value.kind != SignInKind::Invitation {
+        return None;
+    }
+    let inviter = state.audit.get(&found.revision).map(|record| &record.who);
+    inviter.or_else(|| Some(&state.administrators.get(&found.value.user)?.value.created_by))
 }

@@ -22,6 +22,8 @@ pub enum AuditEvent {
     Object { verb: AuditVerb, kind: ObjectKind, name: String },
     /// Changes of several connectors in one revision.
     Connectors { counts: BTreeMap<AuditVerb, usize>, first: String },
+    /// `user invite`.
+    Invited { user: String },
     /// `node remove`.
     RemovedNode { name: String, id: u64 },
     /// The label with which a drained node moves its queue was set or removed.
@@ -66,6 +68,9 @@ impl AuditEvent {
         if let Some((node, _)) = text.strip_prefix("node ").and_then(|rest| rest.split_once(' ')) {
             let both = [true, false].map(|is_on| Self::MovesQueue { node: node.to_owned(), is_on });
             return both.into_iter().find(|event| event.to_string() == text);
+        }
+        if let Some(user) = text.strip_prefix("invited user ") {
+            return Some(Self::Invited { user: user.to_owned() });
         }
         if let Some(rest) = text.strip_prefix("removed node ") {
             let (name, id) = rest.strip_suffix(')')?.rsplit_once(" (")?;
@@ -124,6 +129,7 @@ impl fmt::Display for AuditEvent {
             }
             Self::MovesQueue { node, is_on: true } => write!(f, "node {node} has label move-queue=yes"),
             Self::MovesQueue { node, is_on: false } => write!(f, "node {node} has no label move-queue"),
+            Self::Invited { user } => write!(f, "invited user {user}"),
             Self::RemovedNode { name, id } => write!(f, "removed node {name} ({id})"),
             Self::QueueRule { is_made, id, rule } => {
                 write!(f, "{} queue rule {id}: {rule}", if *is_made { "made" } else { "ended" })

@@ -15,6 +15,7 @@ fn access_ends_and_is_on_record() {
     claims! {
         cluster;
         a_removal_names_what_stays_and_its_advice_works,
+        doubtful_access_is_named,
         the_console_ends_what_it_has_reviewed,
         a_lower_role_ends_the_sessions_if_asked,
         a_leaked_password_of_a_person_ends_at_once,
@@ -87,6 +88,20 @@ fn a_removal_names_what_stays_and_its_advice_works(cluster: &TestCluster) {
     assert_eq!(accepts(cluster, &invitation, &password("friend")), 403);
     assert_eq!(ctl.json(&["cluster", "join-token", "list"])["tokens"], json!([]));
     ctl.says("user remove anna --cascade", 3, &[]);
+}
+
+fn doubtful_access_is_named(cluster: &TestCluster) {
+    let (ctl, karl) = (&cluster.ctl, cluster.invited("karl", "admin"));
+    let request = json!({"name": "behind", "role": "admin", "create": true, "new_token": true});
+    call(cluster, &made(&karl, "new-token", "between"), "PutAdministrator", &request).has(200, &[]);
+    ctl.says("user remove between", 0, &[]);
+    cluster.invited("lena", "admin");
+    assert_eq!(accepts(cluster, &made(&karl, "invite", "lena"), "chosen by karl himself"), 303);
+
+    let said = ctl.says("user remove karl --cascade", 0, &["token behind (admin), made by between", "lena (admin)"]);
+    ctl.follow(&said, "remove between");
+    ctl.says("user show behind", 3, &[]);
+    ctl.says("user remove lena", 0, &[]);
 }
 
 fn the_console_ends_what_it_has_reviewed(cluster: &TestCluster) {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::secret::HashedPassword;
 use crate::state::apply::{Done, check_revision, put as put_object};
 use crate::state::refusals::denied;
-use crate::state::{ClusterState, Command, ObjectKey, Refusal};
+use crate::state::{AuditEvent, ClusterState, Command, ObjectKey, Refusal};
 
 /// Sign-ins of one kind that a person may have. A further one ends the oldest.
 const OF_PERSON_MAX: usize = 10;
@@ -90,7 +90,7 @@ pub(in crate::state) fn put(
         done.touched.push(ObjectKey::Administrator(user.clone()));
         done.what = format!("set the password of user {user}");
     } else if sign_in.kind == SignInKind::Invitation {
-        done.what = format!("invited user {user}");
+        done.what = AuditEvent::Invited { user: user.clone() }.to_string();
     }
     Ok(done)
 }
