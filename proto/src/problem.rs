@@ -1596,7 +1596,7 @@ pub const ALL: &[ProblemCode] = &[
         Exit::No,
         "No admin would be left.",
         "A change in the console, and a change with --cascade, must leave a person with the role admin who has a certificate or can sign in.",
-        "Invite another admin, and wait until they have signed in.",
+        "Invite another admin, and wait until they have signed in. If your own password has leaked, invite yourself, and use the link at once.",
     ),
 ];
 

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 use crate::context::Context;
 use crate::rights::{Actor, is_administrator_name};
 use crate::trial::Trial;
-use crate::write::browser_guard::keep_an_admin;
+use crate::write::browser_guard::{keep_an_admin, locks_out};
 use crate::write::write;
 
 /// Something with which its maker can still act.
@@ -77,7 +77,12 @@ pub(crate) async fn withdraw(
         derived.extend(late);
     }
 
-    let notices = notices(&after.state, name, &derived, &options).into_iter().chain(doubts(&view.state, &makers));
+    let mut doubts = doubts(&view.state, &makers);
+    if locks_out(&view.state, &after.state, now_ms()) {
+        let warning = Warning::remark("this leaves no person who can act as admin");
+        doubts.push(warning.remedy("on a node", command!("sudo posthousectl user add NAME --role admin")));
+    }
+    let notices = notices(&after.state, name, &derived, &options).into_iter().chain(doubts);
     let all = advice::of_change(&reply).into_iter().chain(notices.map(|notice| advice::warning_out(&notice)));
     advice::set(&mut reply, all);
     Ok(reply)

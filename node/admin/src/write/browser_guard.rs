@@ -5,6 +5,7 @@
 use posthouse_policy::state::{
     Administrator, AdministratorRole, Change, ClusterState, Command, Settings, SignInKind, StateView, apply,
 };
+use posthouse_storage::journal::DAY_MS;
 use tonic::Status;
 
 use crate::problem::reject;
@@ -53,13 +54,18 @@ fn compare(actor: &Actor, before: &ClusterState, after: &ClusterState, now_ms: i
 /// Refuses a change after which no person can act as admin. A token does not count, because it opens no console, nor does
 /// an invitation that may never be accepted.
 pub(crate) fn keep_an_admin(before: &ClusterState, after: &ClusterState, now_ms: i64) -> Result<(), Status> {
-    let has_admin = |state: &ClusterState| {
-        state.administrators.values().any(|found| can_act(&found.value, &state.settings, now_ms))
-    };
-    if has_admin(before) && !has_admin(after) {
+    if locks_out(before, after, now_ms) {
         return Err(reject("PH-USER-006", "no admin would be left", "no other person with the role admin can sign in"));
     }
     Ok(())
+}
+
+/// Whether the last admin loses access, now or within a day.
+pub(crate) fn locks_out(before: &ClusterState, after: &ClusterState, now_ms: i64) -> bool {
+    let has_admin = |state: &ClusterState, at_ms| {
+        state.administrators.values().any(|found| can_act(&found.value, &state.settings, at_ms))
+    };
+    [now_ms, now_ms + DAY_MS].into_iter().any(|at_ms| has_admin(before, at_ms) && !has_admin(after, at_ms))
 }
 
 fn can_act(person: &Administrator, settings: &Settings, now_ms: i64) -> bool {

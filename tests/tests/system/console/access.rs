@@ -245,6 +245,8 @@ fn the_last_admin_stays(cluster: &TestCluster) {
         ida.post(&format!("/change/{change}"), &fields).has(422, &["No admin would be left"]);
     }
     root.says("user remove ida --cascade --yes", 1, &["PH-USER-006"]);
+    root.says("user set ida --expires 5m --cascade", 1, &["PH-USER-006"]);
+    root.says("user set ida --role viewer --dry-run", 0, &["no person who can act as admin"]);
     root.says("user show of-ida", 0, &[]);
     assert!(signs_in(cluster, "ida"));
 }
