@@ -66,7 +66,12 @@ impl VisitorsService {
     /// Counts a failure, and refuses.
     fn fail(&self, source: IpAddr, user: &str, told: &str, cause: &str) -> Status {
         self.counts.failed_login(source, &counted_name(user));
-        refused(source, user, told, cause)
+        refused(
+            source,
+            if self.context.view().state.administrators.contains_key(user) { user } else { "" },
+            told,
+            cause,
+        )
     }
 
     async fn turn(&self) -> Result<OwnedSemaphorePermit, Status> {
@@ -105,7 +110,8 @@ impl VisitorsService {
             }
             Some(_) if is_right => Err(refused(source, user, WRONG, "disabled, or the access has ended")),
             Some(_) => Err(refused(source, user, WRONG, "wrong password")),
-            None => Err(refused(source, user, WRONG, "unknown name")),
+            // It may be a password in the wrong field, and every role reads the log.
+            None => Err(refused(source, "", WRONG, "unknown name")),
         }
     }
 

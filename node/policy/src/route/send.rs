@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{OAuthClient, OAuthError, SendConnector};
 use crate::connector::{is_certificate_name, is_host_name, is_object_name};
-use crate::secret::SealedSecret;
+use crate::secret::{HIDDEN, SealedSecret};
 use crate::setting::{OutOfBounds, Record};
 
 /// The port of mail between servers (RFC 5321 §2.3.4).
@@ -385,7 +385,9 @@ impl fmt::Display for AddressSpace {
 impl FromStr for SmartHost {
     type Err = SendError;
     fn from_str(text: &str) -> Result<Self, SendError> {
-        let error = || SendError::SmartHostSyntax(text.chars().take(300).collect());
+        // A URL may have a password before its `@`.
+        let shown = text.rsplit_once('@').map_or_else(|| text.to_owned(), |(_, host)| format!("{HIDDEN}@{host}"));
+        let error = || SendError::SmartHostSyntax(shown.chars().take(300).collect());
         let text = text.trim();
         let (text, weight) = match text.rsplit_once('=') {
             None => (text, 0),

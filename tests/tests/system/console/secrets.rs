@@ -72,6 +72,12 @@ fn no_answer_has_a_marked_secret() {
     assert!(misplaced.status == 400 && misplaced.body.contains("a string for `password`"), "{}", misplaced.body);
     site.answers.push(("a number".to_owned(), misplaced.body));
     site.secrets.insert("47114711471147".to_owned());
+    let (typed, as_url) = ("marked-in-the-wrong-field", "smtp://u:marked-in-the-wrong-field@127.0.0.1:1");
+    site.secrets.insert(typed.to_owned());
+    site.cluster.stranger(0).post("/sign-in", &[("user", typed), ("password", "x")]).has(403, &[]);
+    let (code, said) = site.cluster.ctl.line(&format!("route add z.example --to {as_url}"));
+    assert!(code != 0 && said.contains("@127.0.0.1:1"), "{said}");
+    site.answers.push(("a URL".to_owned(), said));
 
     // Deliveries fail with these secrets, which is worth a log line and a warning.
     for domain in ["password.example", "oauth.example"] {
