@@ -16,7 +16,8 @@ use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::{
-    Edited, Field, control_name, editable, edited, edited_with, hidden, json, list_field, setting_field, text_of, title,
+    Edited, Field, control_name, editable, edited, edited_with, hidden, json, list_field, reviewed_revision,
+    setting_field, text_of, title,
 };
 use crate::ui::parts::check;
 use crate::visit::Visit;
@@ -172,5 +173,7 @@ pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {
     );
     let (command, undo) =
         (Command::new("credential delete").argument(&user), Undo::Impossible("Its password cannot be restored."));
-    Ok(Plan { checks, undo, ..Plan::new(title, done, command, Call::by_name(rpc::DeleteCredential, user), "/logins") })
+    let details = reviewed_revision(visit, visit.login(&user).await?.revision);
+    let call = Call::by_name(rpc::DeleteCredential, user);
+    Ok(Plan { checks, details, undo, ..Plan::new(title, done, command, call, "/logins") })
 }

@@ -20,6 +20,7 @@ mod new_route;
 mod people;
 mod plan;
 mod ranges;
+mod reviewed_effects;
 mod routes;
 mod setup;
 mod steps;

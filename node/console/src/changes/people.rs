@@ -14,7 +14,7 @@ use super::plan::{Form, Plan, Sequel, Undo, removal, write_options};
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::forms::{Field, hidden, radio};
+use crate::ui::forms::{Field, hidden, radio, reviewed_revision};
 use crate::ui::parts::check;
 use crate::visit::Visit;
 
@@ -138,7 +138,8 @@ pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {
         false => "The person's own password and certificate end at once.",
     };
     let plan = removal(visit, "user", list_of(&person), effect, rpc::DeleteAdministrator)?;
-    with_derived_access(visit, Plan { undo: Undo::Impossible("This cannot be undone."), ..plan }).await
+    let plan = with_derived_access(visit, Plan { undo: Undo::Impossible("This cannot be undone."), ..plan }).await?;
+    Ok(Plan { details: html! { (plan.details) (reviewed_revision(visit, person.revision)) }, ..plan })
 }
 
 /// Offers to end what stems from the person, or with the field `cascade` makes that a part of the plan.

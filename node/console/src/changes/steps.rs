@@ -13,6 +13,7 @@ use posthouse_proto::v1::{self, WriteOptions};
 
 use super::call::Outcome;
 use super::plan::{Action, Form, Plan, Sequel, Undo, write_options};
+use super::reviewed_effects;
 use crate::failure::Failure;
 use crate::pages::clients::card;
 use crate::pages::nodes;
@@ -29,8 +30,16 @@ use crate::visit::{Page, Visit};
 /// How long a result waits until every node uses the change, so that the next page shows it on whichever node.
 const NODES_TIMEOUT_MS: u64 = 1500;
 /// The fields that the review has controls for.
-const REVIEW_FIELDS: [&str; 7] =
-    ["step", "reason", "accept_risk", "prefer", "reviewed_plan", "reviewed_at", "reviewed_ids"];
+const REVIEW_FIELDS: [&str; 8] = [
+    "step",
+    "reason",
+    "accept_risk",
+    "prefer",
+    "reviewed_plan",
+    "reviewed_at",
+    "reviewed_ids",
+    reviewed_effects::FIELD,
+];
 const WITH_FILES: &str = "multipart/form-data";
 /// Proxies refuse longer addresses.
 const QUERY_BYTES_MAX: usize = 4000;
@@ -53,7 +62,10 @@ fn address_for_history(visit: &Visit, action: &Action) -> String {
     let has_secret = !visit.params.files().is_empty()
         || visit.params.iter().any(|(name, value)| is_secret(name) && !value.is_empty());
     let step = if has_secret || visit.params.text("step") == "form" { "form" } else { "review" };
-    let kept = visit.params.iter().filter(|(name, _)| !is_secret(name) && !["step", "reviewed_ids"].contains(name));
+    let kept = visit
+        .params
+        .iter()
+        .filter(|(name, _)| !is_secret(name) && !["step", "reviewed_ids", reviewed_effects::FIELD].contains(name));
     // Empty fields stay, because they clear a setting.
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(kept).append_pair("step", step).finish();
     if query.len() <= QUERY_BYTES_MAX {
@@ -79,6 +91,23 @@ async fn step(visit: &Visit, action: &Action) -> Result<Page, Failure> {
 
     let options = WriteOptions { dry_run: !is_real, names_devices: !is_real, ..write_options(visit)? };
     let command = plan.command.clone().switch("accept-risk", options.accept_risk).option("reason", &options.reason);
+    // A dry run that connects is not repeated, because a directory counts wrong passwords.
+    if is_real && !plan.connects && visit.params.exact(reviewed_effects::FIELD).is_some() {
+        let again = WriteOptions { dry_run: true, names_devices: true, ..options.clone() };
+        if let Ok(outcome) = plan.call.clone().make(visit, again.clone()).await
+            && let Outcome::Written(tried, _) = &outcome
+            && !reviewed_effects::has_shown(visit, tried)
+        {
+            let differs = answer(
+                Tone::Warning,
+                "The change differs from its review.",
+                "Nothing was changed. This is what it would do now.",
+            );
+            let plan = Plan { verdict: Some(differs), ..plan };
+            let page = review(visit, action, &plan, &command, (&again, Ok(&outcome)));
+            return Ok(Page { status: StatusCode::CONFLICT, ..page });
+        }
+    }
     match plan.call.clone().make(visit, options.clone()).await {
         Ok(outcome) if is_real => Ok(result(visit, plan, &command, &outcome).await),
         Ok(outcome) => Ok(review(visit, action, &plan, &command, (&options, Ok(&outcome)))),
@@ -154,6 +183,7 @@ fn review(
                 @for (name, value) in visit.params.iter().filter(|(name, _)| !REVIEW_FIELDS.contains(name) && (visit.is_post || !is_secret(name))) {
                     input type="hidden" name=(name) value=(value);
                 }
+                @if let Ok(Outcome::Written(write, _)) = tried { (reviewed_effects::field(write)) }
                 @for file in visit.params.files() { input type="hidden" name=(CARRIED) value=(file.carried()); }
                 @if let Ok(Outcome::Messages(reply)) = tried { @if let Some(ids) = Reviewed::ids_of(reply) {
                     input type="hidden" name="reviewed_ids" value=(ids.join(","));

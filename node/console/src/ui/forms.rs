@@ -76,6 +76,11 @@ pub(crate) fn hidden(visit: &Visit, name: &str, usual: &str) -> Markup {
     html! { input type="hidden" name=(name) value=(visit.params.or(name, usual)); }
 }
 
+/// Ties a review to this revision of an object that the history does not keep.
+pub(crate) fn reviewed_revision(visit: &Visit, revision: u64) -> Markup {
+    html! { @if visit.params.exact("if_revision").is_none() { (hidden(visit, "if_revision", &revision.to_string())) } }
+}
+
 /// Passes on that a change began in the setup, to which its result leads back.
 pub(crate) fn from_setup(visit: &Visit) -> Markup {
     html! { @if visit.params.text("from") == "setup" { (hidden(visit, "from", "")) } }

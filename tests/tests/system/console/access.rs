@@ -17,6 +17,7 @@ fn access_ends_and_is_on_record() {
         a_removal_names_what_stays_and_its_advice_works,
         doubtful_access_is_named,
         the_console_ends_what_it_has_reviewed,
+        a_changed_object_is_reviewed_again,
         a_lower_role_ends_the_sessions_if_asked,
         a_leaked_password_of_a_person_ends_at_once,
         a_leaked_password_of_a_device_ends_at_once,
@@ -119,6 +120,25 @@ fn the_console_ends_what_it_has_reviewed(cluster: &TestCluster) {
     confirm(&carl, "/change/remove-user", &review).has(200, &["Token second (admin), made by bert, has ended"]);
     assert!(!takes_a_backup(cluster, &first) && !takes_a_backup(cluster, &second));
     cluster.ctl.says("user remove carl", 0, &[]);
+}
+
+fn a_changed_object_is_reviewed_again(cluster: &TestCluster) {
+    const DELETE: &str = "/change/delete-connector";
+    let (ctl, mia) = (&cluster.ctl, cluster.invited("mia", "admin"));
+    ctl.says("connector create hall --template anonymous-relay --from 127.0.70.1", 0, &[]);
+    let review = mia.get(&format!("{DELETE}?name=hall"));
+    ctl.says("allowlist add hall 127.0.70.2", 0, &[]);
+    let review = confirm(&mia, DELETE, &review);
+    review.has(409, &["differs from its review", "127.0.70.2", "stop no device"]);
+    send(cluster.smtp, ["127.0.70.2", "plotter"], ["plot@corp.example", "a@partner.example"], "Plan");
+    let review = confirm(&mia, DELETE, &review);
+    confirm(&mia, DELETE, review.has(409, &["stop 1 device"])).has(200, &["is deleted"]);
+
+    cluster.link("user invite nora --role viewer");
+    let review = mia.get("/change/remove-user?name=nora");
+    ctl.says("user set nora --role operator", 0, &[]);
+    confirm(&mia, "/change/remove-user", &review).has(409, &[]);
+    ctl.says("user remove mia", 0, &[]);
 }
 
 fn a_lower_role_ends_the_sessions_if_asked(cluster: &TestCluster) {
