@@ -138,7 +138,9 @@ pub(super) async fn rotate(visit: &Visit) -> Result<Plan, Failure> {
         return Ok(Plan { checks, undo, ..Plan::new(title, done, command.switch("finish", true), call, "/logins") });
     }
 
-    let ends_at_once = visit.params.text("keep_old") == "0";
+    // A login has at most two passwords, so a further password ends both. A review must have said so.
+    let must_end_both = login.secrets.len() > 1 && visit.params.text("step") != "apply";
+    let ends_at_once = must_end_both || visit.params.text("keep_old") == "0";
     let keep_old_secs = ends_at_once.then_some(0);
     let request = v1::PutCredentialRequest { rotate: true, generate: true, keep_old_secs, ..Default::default() };
     let call = put(&user, v1::Credential::default(), request);
@@ -157,6 +159,7 @@ pub(super) async fn rotate(visit: &Visit) -> Result<Plan, Failure> {
         ),
     };
     let details = html! {
+        @if must_end_both && visit.params.exact("keep_old").is_none() { (hidden(visit, "keep_old", "0")) }
         @if !label.is_empty() { div.row { a.button href=(visit.here(&[("keep_old", other_choice)])) { (label) } } }
     };
     let (title, done) = (format!("Make a new password for {user}"), format!("{user} has a new password"));

@@ -46,20 +46,17 @@ fn row(visit: &Visit, login: &Credential) -> Vec<Cell> {
         [("user", login.user.as_str()), ("set.enabled", enabled), ("step", "review")],
     );
     let is_group = !login.directory().is_empty();
-    // A login has at most two passwords, so a further password ends both.
-    let has_two = login.secrets.len() > 1;
-    let rotated = [named[0], ("keep_old", if has_two { "0" } else { "" })];
     let finished = [named[0], ("finish", "true")];
     let mut all = vec![
         begin("Edit", "/change/edit-login", &named),
-        begin("New password", "/change/rotate-login", &rotated),
+        begin("New password", "/change/rotate-login", &named),
         begin(label, "/change/edit-login", &switched),
         begin("Delete", "/change/delete-login", &named),
     ];
     if is_group {
         // Its members have passwords of their own.
         all.remove(1);
-    } else if has_two {
+    } else if login.secrets.len() > 1 {
         all.insert(2, begin("End old password", "/change/rotate-login", &finished));
     }
     let members = is_group.then(|| format!("Members of {} in directory {}", login.group(), login.directory()));
