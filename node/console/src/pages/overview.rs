@@ -112,9 +112,9 @@ fn figures(status: &ClusterStatusReply, totals: &DeviceTotals, oldest: Option<&v
     );
     html! {
         ul.card.figures {
-            (figure("/messages", "Accepted today", day(accepted, 0), accepted, format!("{} yesterday", grouped(day(accepted, 1)))))
-            (figure("/devices?state=all", "Devices today", day(devices, 0), devices, format!("{} new this week", grouped(totals.new))))
-            (figure("/devices?state=refused", "Refused today", day(refusals, 0), refusals, format!("{} refused now", count(totals.refused, "device"))))
+            (figure("/messages?counted=accepted&since=today", "Accepted today", day(accepted, 0), accepted, format!("{} yesterday", grouped(day(accepted, 1)))))
+            (figure("/reports/list?of=devices&since=today", "Devices today", day(devices, 0), devices, format!("{} new this week", grouped(totals.new))))
+            (figure("/messages?status=refused&since=today", "Refused today", day(refusals, 0), refusals, format!("{} refused now", count(totals.refused, "device"))))
             (figure("/queue", "In the queue", status.members.iter().map(|member| member.queued).sum(), &[], oldest))
         }
     }
