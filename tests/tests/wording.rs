@@ -24,6 +24,7 @@ const SEARCHES: &[(&str, &[&str])] = &[
         &[
             "ctl/src/config_files/imported.rs",
             "ctl/src/error.rs",
+            "node/admin/src/records/audit.rs",
             "node/client/src/connector.rs",
             "node/outbound/src/tls_policy/secure_dns.rs",
             "node/policy/src/address/rule.rs",
