@@ -152,7 +152,7 @@ fn stalled_download(visitor: &Visitor) -> Wire {
 }
 
 #[test]
-#[ignore = "extended: a file that is larger than the buffers of a socket"]
+#[ignore = "full: CI has files_have_whole_lists, with files that fit into the buffers of a socket"]
 fn a_large_file_is_whole_or_fails() {
     let cluster = TestCluster::one_node_with(CONSOLE);
     add_ranges(&cluster, RANGES);
@@ -204,7 +204,7 @@ fn a_slow_download_keeps_its_connection() {
 }
 
 #[test]
-#[ignore = "full: CI has files of 1,100 devices and 40,000 ranges"]
+#[ignore = "full: CI has files of 1,100 devices"]
 fn files_exceed_the_longest_reply() {
     const ROWS: usize = 10_200;
     needs!("curl");
