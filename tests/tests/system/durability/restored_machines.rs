@@ -79,9 +79,16 @@ fn relays_for_old_device(cluster: &TestCluster, index: usize) -> bool {
 
 /// Waits until `status` says `part`. Until then, no node relays by the withdrawn right.
 fn until_status_says(cluster: &TestCluster, part: &str) -> String {
+    let mut printed = BTreeSet::new();
     until(2 * START, &format!("status says {part:?}"), || {
         assert!(!(0..3).any(|index| relays_for_old_device(cluster, index)), "a withdrawn right is back");
-        Some(cluster.ctl.line("status").1).filter(|text| text.contains(part))
+        let status = cluster.ctl.line("status").1;
+        for warning in status.lines().filter(|line| line.starts_with('!')) {
+            if printed.insert(warning.to_owned()) {
+                println!("{warning}");
+            }
+        }
+        Some(status).filter(|text| text.contains(part))
     })
 }
 
