@@ -191,11 +191,9 @@ fn a_loss_is_named_until_it_is_settled() {
     (1..=5).for_each(|node| farm.start(node));
     farm.healthy(5);
     let ctl = farm.ctl(other);
-    let text = ctl.says(
-        "status --strict",
-        1,
-        &["messages of n1 may be lost", "the records have 20 messages", "accept-loss n1"],
-    );
+    // The search of the records ends a moment after the nodes are healthy.
+    ctl.until_it_says("status", "the records have 20 messages");
+    let text = ctl.says("status --strict", 1, &["messages of n1 may be lost", "accept-loss n1"]);
     assert!(text.lines().next().unwrap().contains("MAIL IS AT RISK"), "{text}");
 
     farm.mount(1);
