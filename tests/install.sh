@@ -30,10 +30,6 @@ if [ ! -x "$tools/venv/bin/mypy" ]; then
     echo "installing mypy"
     "$tools/venv/bin/python3" -m pip install --quiet 'mypy>=1.10,<2'
 fi
-if [ ! -x "$tools/venv/bin/mkdocs" ]; then
-    echo "installing MkDocs"
-    "$tools/venv/bin/python3" -m pip install --quiet --no-compile --requirement docs/site/requirements.txt
-fi
 # For Debian's aiosmtpd, which does not know SCRAM: by itself, because that runs on Debian's Python.
 if ! PYTHONPATH="$tools/scram" "$tools/venv/bin/python3" -c 'import scramp' 2>/dev/null; then
     echo "installing scramp"
@@ -57,6 +53,10 @@ if [ "${2:-}" = --extended ]; then
     if [ ! -x "$tools/venv/bin/openapi-spec-validator" ]; then
         echo "installing openapi-spec-validator"
         "$tools/venv/bin/python3" -m pip install --quiet 'openapi-spec-validator>=0.7,<1'
+    fi
+    if [ ! -x "$tools/venv/bin/zensical" ]; then
+        echo "installing Zensical"
+        "$tools/venv/bin/python3" -m pip install --quiet --no-compile --requirement docs/site/requirements.txt
     fi
     # playwright-core downloads no browser.
     modules+=(playwright-core@1 axe-core@4 oidc-provider@8)

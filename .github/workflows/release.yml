@@ -79,7 +79,7 @@ jobs:
           git switch --detach "$(git tag --sort=version:refname | grep -xE 'v[0-9]+\.[0-9]+\.[0-9]+' | tail -n 1)"
           python3 -m venv target/venv
           target/venv/bin/pip install --requirement docs/site/requirements.txt
-          target/venv/bin/mkdocs build --config-file docs/site/mkdocs.yml --site-dir "$PWD/target/manual"
+          target/venv/bin/python3 docs/site/build.py target/manual
       - uses: actions/upload-artifact@v4
         with:
           name: manual

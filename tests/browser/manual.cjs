@@ -4,7 +4,7 @@ const assert = require("node:assert/strict");
 const fs = require("node:fs");
 const { launch, site, tab } = require("./site.cjs");
 
-/** What an administrator types, and a page that must be among the first three results. */
+/** What an administrator types, and a page that must be among the first five results. */
 const SEARCHES = {
   throttling: "throttling",
   "rate limit": "throttling",
@@ -56,16 +56,15 @@ async function crawl(page) {
   return [...faults, ...dead.map(({ address, file, anchor }) => `${address}: no anchor ${file}#${anchor}`)];
 }
 
-/** The addresses of the first three pages that the search shows. */
+/** The addresses of the first five sections that the open search shows. */
 async function search(page, words) {
-  const results = page.locator(".md-search-result__item > a:first-child");
+  const dialog = page.getByRole("dialog", { name: "Search" });
+  const results = dialog.getByRole("option");
   for (const [text, state] of [["", "detached"], [words, "visible"]]) {
-    await page.getByRole("textbox", { name: "Search" }).fill(text);
-    // The theme reads the field when a key is released.
-    await page.keyboard.press("End");
+    await dialog.getByRole("combobox").fill(text);
     await results.first().waitFor({ state });
   }
-  return results.evaluateAll((links) => links.slice(0, 3).map((link) => link.pathname));
+  return results.evaluateAll((links) => links.slice(0, 5).map((link) => link.pathname));
 }
 
 async function main() {
@@ -74,6 +73,7 @@ async function main() {
     const { page, faults } = await tab(browser);
     faults.push(...(await crawl(page)));
     await page.goto(`${site.origin}/index.html`);
+    await page.locator(".md-search__button").click();
     for (const [words, wanted] of Object.entries(SEARCHES)) {
       const found = await search(page, words);
       if (!found.some((path) => path.endsWith(`/${wanted}.html`))) faults.push(`"${words}" finds ${found}`);

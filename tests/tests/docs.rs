@@ -56,11 +56,11 @@ fn the_contents_list_every_page() {
 #[test]
 #[ignore = "extended: needs a browser"]
 fn links_and_search_of_the_site_work_offline() {
-    let (mkdocs, modules) = (tools().join("venv/bin/mkdocs"), tools().join("node_modules"));
-    needs!(mkdocs, "node", "chromium", modules.join("playwright-core"));
+    let (zensical, modules) = (tools().join("venv/bin/zensical"), tools().join("node_modules"));
+    needs!(zensical, "node", "chromium", modules.join("playwright-core"));
     let built = tempfile::tempdir().unwrap();
     let run = |command: &mut Command| assert!(command.current_dir(repository()).status().unwrap().success());
-    run(Command::new(mkdocs).args(["build", "-f", "docs/site/mkdocs.yml", "-d"]).arg(built.path()));
+    run(Command::new(zensical.with_file_name("python3")).arg("docs/site/build.py").arg(built.path()));
     let site = serde_json::json!({ "origin": format!("file://{}", built.path().display()) }).to_string();
     run(Command::new("node").arg("tests/browser/manual.cjs").env("NODE_PATH", modules).env("POSTHOUSE_SITE", site));
 }
