@@ -53,6 +53,21 @@ fn the_contents_list_every_page() {
     assert_eq!(pages, [docs.join("README.md")], "add the other pages to docs/README.md");
 }
 
+/// The manual states the present. Measurements name their version, and the API's reference says what older nodes do.
+#[test]
+fn only_the_upgrade_page_names_old_versions() {
+    let docs = repository().join("docs");
+    let exempt = ["upgrading.md", "performance.md", "internals", "api-reference.md", "error-codes.md", "settings.md"];
+    // Not a part of an address such as 10.0.1.0, nor the example of a package's version after `=`.
+    let old_version = Regex::new(r"(^|[^0-9.=])0\.[1-4]\.0\b").unwrap();
+    for (page, text) in texts(".md") {
+        if page.starts_with(&docs) && !exempt.iter().any(|name| page.starts_with(docs.join(name))) {
+            let line = text.lines().find(|line| old_version.is_match(line));
+            assert_eq!(line, None, "{}: move this to docs/upgrading.md", page.display());
+        }
+    }
+}
+
 #[test]
 #[ignore = "extended: needs a browser"]
 fn links_and_search_of_the_site_work_offline() {
