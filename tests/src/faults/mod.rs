@@ -7,5 +7,6 @@ pub mod on_disk;
 pub mod power;
 pub mod slow_link;
 pub mod slow_site;
+pub mod slow_sync;
 pub mod strace;
 pub mod strikes;

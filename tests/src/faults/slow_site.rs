@@ -1,7 +1,6 @@
 //! A cluster with default files on a site that can become slow: the datastore of all nodes, or the link to n3.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Child;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-use super::netns::{Lab, run};
+use super::netns::Lab;
+use super::slow_sync::SlowSyncs;
 use crate::clients::never_retry::OnDrop;
-use crate::cluster::{Place, START, Stage, repository};
+use crate::cluster::{Place, START, Stage};
 use crate::stalls::ran_since;
 use crate::{Device, Outcome, TestCluster, until};
 
@@ -20,6 +20,7 @@ pub struct SlowSite {
     pub cluster: TestCluster,
     wire: Vec<Child>,
     pub lab: Lab,
+    syncs: SlowSyncs,
     dir: TempDir,
 }
 
@@ -38,13 +39,8 @@ impl SlowSite {
     #[must_use]
     pub fn start(program: &Path) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let file = |name: &str| dir.path().join(name).display().to_string();
-        let source = repository().join("tests/src/faults/slow_sync.c");
-        run("cc", &["-shared", "-fPIC", "-o", &file("slow_sync.so"), source.to_str().unwrap()]);
-        let script = dir.path().join("posthouse");
-        let variables = format!("LD_PRELOAD='{}' SYNC_DELAY_FILE='{}'", file("slow_sync.so"), file("delay"));
-        std::fs::write(&script, format!("#!/bin/sh\n{variables} exec '{}' \"$@\"\n", program.display())).unwrap();
-        std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).unwrap();
+        let syncs = SlowSyncs::build();
+        let script = syncs.wrap(program);
 
         let mut lab = Lab::new();
         for name in HOSTS {
@@ -61,7 +57,7 @@ impl SlowSite {
         });
         cluster.wait_healthy();
         cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
-        let site = Self { cluster, wire: Vec::new(), lab, dir };
+        let site = Self { cluster, wire: Vec::new(), lab, syncs, dir };
         until(START, "each node has a shadow", || {
             (0..3).all(|index| site.metric(index, "posthouse_shadow_complete") == 1).then_some(())
         });
@@ -70,7 +66,7 @@ impl SlowSite {
 
     /// Each sync of each node takes so much longer from now on.
     pub fn delay_syncs(&self, ms: u64) {
-        std::fs::write(self.dir.path().join("delay"), ms.to_string()).unwrap();
+        self.syncs.delay(ms);
     }
 
     /// Moves n3 so far away from all other machines. Only once.
