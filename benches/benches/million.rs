@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use posthouse_benches::pages::slower_than;
 use posthouse_benches::relay::nodes::{NODE_FILE, administrator, node, start_node};
 use posthouse_benches::relay::process;
+use posthouse_benches::relay::waits::Waits;
 use posthouse_core::queue::MESSAGES;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
@@ -237,7 +238,7 @@ fn main() -> Result<()> {
     // Queues fill when the next hop is down. No process listens on this reserved port: connections are refused, and
     // messages wait for their next attempt.
     let next_hop = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let first = node(&program, &dir.0, next_hop)?;
+    let first = node(&program, &dir.0, next_hop, &Waits::default())?;
     let http = first.http;
     // Stop the first node, because only one process can open a spool.
     drop(first);

@@ -14,11 +14,15 @@ use posthouse_benches::relay::generator::{Load, send};
 use posthouse_benches::relay::nodes::{copied, single};
 use posthouse_benches::relay::relays::{Relay, reference};
 use posthouse_benches::relay::sink::Sink;
-use posthouse_benches::relay::{Run, Stage, mean_and_error, median, postfix, process, reference as bare};
+use posthouse_benches::relay::waits::{Delay, Waits};
+use posthouse_benches::relay::{
+    MAILING_DOMAINS, Run, Stage, mean_and_error, median, postfix, process, reference as bare,
+};
 use posthouse_tests::binary;
 
 const OPTIONS: &str = "
-  --only SETTING     such as 10240/20, site/20, site-ecdsa/20 or site-dkim/20; repeat it for several
+  --only SETTING     such as 10240/20 (octets/connections), site/20, site-dkim/20 or mailing; repeat it for several.
+                     sync/10240/20, next-hop/, nodes/ and proxy/ add a delay; a name with a last / selects a group
   --without NAME     leaves out the relays whose names begin so: single, copied, postfix, loop
   --beside FILE      also measures another build of posthouse; two separate runs cannot show the effect of a change
   --together         with --beside: loads both builds at once, to show a few per cent of processor time
@@ -34,6 +38,15 @@ const SETTLE: Duration = Duration::from_secs(75);
 const ACCEPTANCE: Duration = Duration::from_secs(300);
 /// Approximate length of a run.
 const RUN: Duration = Duration::from_secs(4);
+/// A connection sends at least so many messages in a run, or so many octets.
+const PER_CONNECTION_MIN: (usize, usize) = (20, 25 << 20);
+/// The waits of a real site. The delay of zero shows what the proxy between the nodes costs.
+const DELAYS: [(&str, Delay); 4] = [
+    ("sync", Delay::Sync(5)),
+    ("next-hop", Delay::NextHop(30)),
+    ("proxy", Delay::Nodes(0)),
+    ("nodes", Delay::Nodes(10)),
+];
 /// Runs of each of Postfix's settings to choose the better one.
 const TRIALS: usize = 3;
 /// Runs in a round of `--together`, so that it includes the work that follows a message, such as flushes.
@@ -47,39 +60,45 @@ struct Setting {
     name: String,
     load: Load,
     stage: Stage,
+    delay: Delay,
 }
 
 fn settings() -> Vec<Setting> {
     let mut all = Vec::new();
-    let load = |size, connections, per_connection, starttls| Load {
-        connections,
-        messages: 0,
-        per_connection,
-        size,
-        starttls,
-        rate: None,
-    };
-    let mut add = |name: &str, load, stage| all.push(Setting { name: name.to_owned(), load, stage });
+    let mut add = |name: &str, load, stage, delay| all.push(Setting { name: name.to_owned(), load, stage, delay });
+    let plain = |size, connections| Load::plain(size, connections, 0);
     for size in [1024, 10_240, 102_400] {
         for connections in [1, 20, 100, 500] {
-            add(&format!("{size}/{connections}"), load(size, connections, 100, false), Stage::Direct);
+            add(&format!("{size}/{connections}"), plain(size, connections), Stage::Direct, Delay::None);
         }
     }
-    add("5000000/4", load(5_000_000, 4, 100, false), Stage::Direct);
-    add("single/20", load(10_240, 20, 1, false), Stage::Direct);
-    add("single-starttls/20", load(10_240, 20, 1, true), Stage::Direct);
-    add("site/20", load(10_240, 20, 1, true), Stage::Site);
-    add("site-ecdsa/20", load(10_240, 20, 1, true), Stage::EcdsaSite);
-    add("site-dkim/20", load(10_240, 20, 1, true), Stage::SigningSite);
+    for connections in [1, 4, 20] {
+        add(&format!("5000000/{connections}"), plain(5_000_000, connections), Stage::Direct, Delay::None);
+    }
+
+    let single = |starttls| Load { per_connection: 1, starttls, ..plain(10_240, 20) };
+    add("single/20", single(false), Stage::Direct, Delay::None);
+    add("single-starttls/20", single(true), Stage::Direct, Delay::None);
+    add("site/20", single(true), Stage::Site, Delay::None);
+    add("site-ecdsa/20", single(true), Stage::EcdsaSite, Delay::None);
+    add("site-dkim/20", single(true), Stage::SigningSite, Delay::None);
+    add("mailing", Load { domains: MAILING_DOMAINS, ..plain(5_000_000, 1) }, Stage::Mailing, Delay::None);
+
+    for (name, delay) in DELAYS {
+        for (size, connections) in [(10_240, 20), (10_240, 1), (5_000_000, 20), (5_000_000, 1)] {
+            add(&format!("{name}/{size}/{connections}"), plain(size, connections), Stage::Direct, delay);
+        }
+    }
     all
 }
 
 async fn run(relay: &Relay, sink: &Sink, load: &Load) -> Result<Run> {
-    // Each device sends the same number of messages: with few in total, some would otherwise send none, and others many
-    // at the end.
-    let per_connection = load.per_connection.min(load.messages.div_ceil(load.connections));
+    // Each device opens the same number of connections. Otherwise only some devices would send at the end, which lowers
+    // the rate where clients wait.
+    let waves = load.messages.div_ceil(load.connections * load.per_connection);
+    let per_connection = load.messages.div_ceil(load.connections * waves);
     let load = &Load { per_connection, ..load.clone() };
-    let arrivals = sink.expect(load.messages);
+    let arrivals = sink.expect(load.messages * load.domains);
     let used = || [relay.cpu(), process::cpu_alone(std::process::id()), process::cpu_of_all()];
     let (began, before) = (Instant::now(), used());
     let heard = match tokio::time::timeout(ACCEPTANCE, send(load, relay.smtp)).await {
@@ -112,12 +131,16 @@ async fn run(relay: &Relay, sink: &Sink, load: &Load) -> Result<Run> {
 /// The number of messages for a run of a few seconds, found with two short runs. The first also warms the relay up for
 /// this kind of message.
 async fn messages_for(relay: &Relay, sink: &Sink, load: &Load) -> Result<usize> {
+    if load.domains > 1 {
+        return Ok(1);
+    }
+    let each = load.per_connection.min(PER_CONNECTION_MIN.0).min(PER_CONNECTION_MIN.1 / load.size);
     let least = load.connections * if load.per_connection == 1 { 4 } else { 1 };
     let clamped = |messages: f64| {
         // Every connection sends its full number of messages, and no run fills the disk.
         let bytes_max = 1000 << 20;
         let messages_max = (bytes_max / load.size).max(load.connections);
-        (messages as usize).clamp((load.connections * load.per_connection.min(20)).min(messages_max), messages_max)
+        (messages as usize).clamp((load.connections * each).min(messages_max), messages_max)
     };
     let mut messages = (least.max(40) * load.per_connection.min(10)).min((100 << 20) / load.size);
     for length in [RUN / 4, RUN] {
@@ -169,6 +192,11 @@ impl Options {
         !self.without.iter().any(|without| name.starts_with(without.as_str()))
     }
 
+    fn selects(&self, setting: &Setting) -> bool {
+        let matches = |only: &String| *only == setting.name || only.ends_with('/') && setting.name.starts_with(only);
+        self.only.is_empty() || self.only.iter().any(matches)
+    }
+
     /// Creates an empty directory for a relay.
     fn fresh(&self, name: &str) -> Result<PathBuf> {
         let dir = self.dir.join(name);
@@ -210,30 +238,48 @@ fn options() -> Result<Options> {
     Ok(found)
 }
 
+/// The relays that run, and what they send to.
+struct Site {
+    stage: Stage,
+    delay: Delay,
+    relays: Vec<Relay>,
+    sink: Sink,
+    /// The way to the sink.
+    next_hop: SocketAddr,
+    waits: Waits,
+}
+
 /// Starts all relays except the bare loop, and waits until they have settled.
-async fn start(options: &Options, stage: Stage) -> Result<(Sink, Vec<Relay>)> {
-    let (sink, mut relays) = (Sink::start(stage).await?, Vec::new());
+async fn start(options: &Options, &Setting { stage, delay, .. }: &Setting) -> Result<Site> {
+    let sink = Sink::start(stage).await?;
+    let waits = Waits::new(delay);
+    let next_hop = waits.next_hop(sink.address)?;
+    let mut relays = Vec::new();
     let builds =
         [("single", "copied", Some(binary("posthouse"))), ("single-other", "copied-other", options.beside.clone())];
     for (one, two, program) in builds {
         let Some(program) = program else { continue };
         if options.takes(one) && stage == Stage::Direct {
-            relays.push(single(one, &program, &options.fresh(one)?, sink.address)?);
+            relays.push(single(one, &program, &options.fresh(one)?, next_hop, &waits)?);
         }
         if options.takes(two) {
-            relays.push(copied(two, &program, &options.fresh(two)?, sink.address, stage)?);
+            relays.push(copied(two, &program, &options.fresh(two)?, next_hop, stage, &waits)?);
         }
     }
     for (number, variant) in postfix::variants(stage).iter().enumerate().filter(|_| options.takes("postfix")) {
-        relays.push(postfix::start(&options.fresh(&format!("postfix{number}"))?, sink.address, stage, variant)?);
+        relays.push(postfix::start(&options.fresh(&format!("postfix{number}"))?, next_hop, stage, &waits, variant)?);
     }
     tokio::time::sleep(options.settle).await;
-    Ok((sink, relays))
+    Ok(Site { stage, delay, relays, sink, next_hop, waits })
 }
 
 /// Compares Postfix's variants by delivered messages, and keeps only the best.
 async fn keep_best_postfix(sink: &Sink, load: &Load, sides: &mut Vec<(&Relay, usize, Vec<Run>)>) -> Result<()> {
     let mut variants: Vec<_> = sides.extract_if(.., |(relay, ..)| relay.name == "postfix").collect();
+    if variants.len() < 2 {
+        sides.append(&mut variants);
+        return Ok(());
+    }
     for _ in 0..TRIALS {
         for (relay, messages, runs) in &mut variants {
             runs.push(run(relay, sink, &Load { messages: *messages, ..load.clone() }).await?);
@@ -274,7 +320,22 @@ fn compare(sides: &[(&Relay, usize, Vec<Run>)]) {
     judge(&medians);
 }
 
-async fn measure(options: &Options, sink: &Sink, setting: &Setting, relays: &[Relay]) -> Result<()> {
+/// Prints the rate that the waits allow, and the share of it that two copies reach.
+fn compare_with_limit(sides: &[(&Relay, usize, Vec<Run>)], limit: f64) {
+    print!("  the waits allow {limit:.0}/s");
+    for (relay, _, runs) in sides {
+        let delivered = median(runs).delivered;
+        match relay.name {
+            "postfix" => print!("; {:.2} x postfix", limit / delivered),
+            name if name.starts_with("copied") => print!("; {name} reaches {:.0} %", delivered / limit * 100.0),
+            _ => {}
+        }
+    }
+    println!();
+}
+
+async fn measure(options: &Options, site: &Site, setting: &Setting) -> Result<()> {
+    let Site { relays, sink, next_hop, waits, .. } = site;
     println!("{}", setting.name);
     // The bare loop is restarted for each setting, because its log only grows; it needs no time to settle.
     let mut bare_loops = Vec::new();
@@ -282,10 +343,10 @@ async fn measure(options: &Options, sink: &Sink, setting: &Setting, relays: &[Re
         let applies = match setting.stage {
             Stage::Direct => !setting.load.starttls,
             Stage::Site | Stage::EcdsaSite => has_copy,
-            Stage::SigningSite => false,
+            Stage::SigningSite | Stage::Mailing => false,
         };
         if options.takes(name) && applies {
-            bare_loops.push(reference(&options.fresh(name)?, sink.address, has_copy, setting.stage)?);
+            bare_loops.push(reference(&options.fresh(name)?, *next_hop, has_copy, setting.stage, waits)?);
         }
     }
     let mut sides: Vec<(&Relay, usize, Vec<Run>)> =
@@ -303,8 +364,14 @@ async fn measure(options: &Options, sink: &Sink, setting: &Setting, relays: &[Re
         }
     }
     compare(&sides);
+    if let Some(limit) = setting.delay.limit(setting.load.connections) {
+        compare_with_limit(&sides, limit);
+    }
+    if options.paced_rounds == Some(0) || setting.stage == Stage::Mailing {
+        return Ok(());
+    }
     let peer = sides.iter().find(|(relay, ..)| relay.name == "postfix").map(|(.., runs)| median(runs));
-    if let Some(peer) = peer.filter(|_| options.paced_rounds != Some(0)) {
+    if let Some(peer) = peer {
         let rate = OFFERED * peer.delivered.min(peer.accepted);
         at_the_same_rate(options, sink, &setting.load, &mut sides, rate).await?;
     }
@@ -343,10 +410,12 @@ async fn measure_together(options: &Options, setting: &Setting) -> Result<()> {
     let other = other.ok_or_else(|| Error::other("--together needs --beside FILE, and at least two rounds"))?;
     let (mut builds, mut ratios) = ([("copied", binary("posthouse")), ("copied-other", other)], Vec::new());
     println!("{}", setting.name);
+    let waits = Waits::new(setting.delay);
     for _ in 0..options.rounds {
         let start = async |(name, program): &(&'static str, PathBuf)| {
             let sink = Sink::start(setting.stage).await?;
-            copied(name, program, &options.fresh(name)?, sink.address, setting.stage).map(|relay| (relay, sink))
+            let next_hop = waits.next_hop(sink.address)?;
+            copied(name, program, &options.fresh(name)?, next_hop, setting.stage, &waits).map(|relay| (relay, sink))
         };
         let ((first, first_sink), (second, second_sink)) = (start(&builds[0]).await?, start(&builds[1]).await?);
         tokio::time::sleep(options.settle).await;
@@ -397,19 +466,24 @@ fn main() -> Result<ExitCode> {
 }
 
 async fn measure_all(options: &Options) -> Result<ExitCode> {
-    let (mut started, mut code) = (None, ExitCode::SUCCESS);
-    for setting in settings().into_iter().filter(|one| options.only.is_empty() || options.only.contains(&one.name)) {
+    let mut started: Option<Site> = None;
+    let mut code = ExitCode::SUCCESS;
+    let selected: Vec<Setting> = settings().into_iter().filter(|setting| options.selects(setting)).collect();
+    if selected.is_empty() {
+        return Err(Error::other(format!("no setting has this name:{OPTIONS}")));
+    }
+    for setting in selected {
         if options.is_together {
             measure_together(options, &setting).await?;
             continue;
         }
-        let kept = started.take().filter(|(stage, _)| *stage == setting.stage);
-        let (sink, relays) = match kept {
-            Some((_, running)) => running,
-            None => start(options, setting.stage).await?,
+        let kept = started.take().filter(|site| site.stage == setting.stage && site.delay == setting.delay);
+        let site = match kept {
+            Some(site) => site,
+            None => start(options, &setting).await?,
         };
-        match measure(options, &sink, &setting, &relays).await {
-            Ok(()) => started = Some((setting.stage, (sink, relays))),
+        match measure(options, &site, &setting).await {
+            Ok(()) => started = Some(site),
             // Stop all relays: one may have failed, or still have messages that would count for the next setting.
             Err(error) => {
                 println!("  failed: {error}");

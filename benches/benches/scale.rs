@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use posthouse_benches::relay::generator::{Load, send};
 use posthouse_benches::relay::nodes::{Node, administrator, cluster, node, run, start_node};
 use posthouse_benches::relay::sink::Sink;
+use posthouse_benches::relay::waits::Waits;
 use posthouse_benches::relay::{Stage, process};
 use posthouse_core::queue::MESSAGES;
 use posthouse_tests::faults::lost_nodes::times_to_first_delivery;
@@ -44,12 +45,15 @@ struct Bench<'a> {
 
 impl Bench<'_> {
     fn node(&self) -> Result<Node> {
-        node(&binary("posthouse"), self.dir, self.sink.address)
+        node(&binary("posthouse"), self.dir, self.sink.address, &Waits::default())
+    }
+
+    fn cluster(&self, next_hop: SocketAddr, count: usize) -> Result<Vec<Node>> {
+        cluster(&binary("posthouse"), self.dir, next_hop, count, &Waits::default())
     }
 
     fn send(&self, node: &Node, messages: usize) -> Result<()> {
-        let load = Load { connections: 100, messages, per_connection: 100, size: 1024, starttls: false, rate: None };
-        self.runtime.block_on(send(&load, node.smtp)).map(drop)
+        self.runtime.block_on(send(&Load::plain(1024, 100, messages), node.smtp)).map(drop)
     }
 
     /// Processor time for a message that uses nothing of what has grown.
@@ -94,10 +98,10 @@ fn megabytes(node: &Node) -> f64 {
 
 /// The first message of a new cluster, so that no freed memory is used again.
 fn large_message(bench: &Bench<'_>, size_mb: u32) -> Result<Figures> {
-    let nodes = cluster(&binary("posthouse"), bench.dir, bench.sink.address)?;
+    let nodes = bench.cluster(bench.sink.address, 3)?;
     bench.command("connector set devices --max-message-size 200MB --shadow require");
     let size = size_mb as usize * 1_000_000;
-    let load = Load { connections: 1, messages: 1, per_connection: 1, size, starttls: false, rate: None };
+    let load = Load::plain(size, 1, 1);
     let before: Vec<u64> = nodes.iter().map(|node| process::resident(node.process.child.id())).collect();
     let arrivals = bench.sink.expect(1);
     let heard = bench.runtime.block_on(send(&load, nodes[0].smtp))?;
@@ -182,7 +186,7 @@ fn devices(bench: &Bench<'_>, count: u32) -> Result<Figures> {
 
 /// Three nodes deliver so many messages, and keep their tracking and counts.
 fn delivered(bench: &Bench<'_>, count: u32) -> Result<Figures> {
-    let mut nodes = cluster(&binary("posthouse"), bench.dir, bench.sink.address)?;
+    let mut nodes = bench.cluster(bench.sink.address, 3)?;
     let used = || nodes.iter().map(|node| process::cpu(node.process.child.id())).sum::<Duration>();
     let (arrivals, before, began) = (bench.sink.expect(count as usize), used(), Instant::now());
     bench.send(&nodes[0], count as usize)?;
@@ -215,7 +219,7 @@ fn file_megabytes(dir: &Path) -> Result<f64> {
 
 /// The next hop refuses every connection, and the node that has accepted all messages is killed.
 fn takeover(bench: &Bench<'_>, count: u32) -> Result<Figures> {
-    let mut nodes = cluster(&binary("posthouse"), bench.dir, SocketAddr::from(([127, 0, 0, 1], free_port())))?;
+    let mut nodes = bench.cluster(SocketAddr::from(([127, 0, 0, 1], free_port())), 3)?;
     bench.command("connector set devices --shadow require");
     let (mut lost, began) = (nodes.remove(0), Instant::now());
     bench.send(&lost, count as usize)?;

@@ -30,12 +30,45 @@ pub struct Load {
     pub starttls: bool,
     /// Messages per second over all connections; `None` for as many as are accepted.
     pub rate: Option<f64>,
+    /// Recipients of each message, each in another domain. With more than one, the message is 8-bit HTML whose lines are
+    /// too long for SMTP, as applications send it.
+    pub domains: usize,
+}
+
+impl Load {
+    /// Messages for one recipient, without TLS and as fast as they are accepted.
+    #[must_use]
+    pub fn plain(size: usize, connections: usize, messages: usize) -> Self {
+        Self { connections, messages, per_connection: 100, size, starttls: false, rate: None, domains: 1 }
+    }
+
+    /// The commands from `MAIL` to `DATA`.
+    fn envelope(&self) -> String {
+        if self.domains == 1 {
+            return "MAIL FROM:<a@corp.example>\r\nRCPT TO:<b@partner.example>\r\nDATA\r\n".to_owned();
+        }
+        let recipients: String = (0..self.domains).map(|number| format!("RCPT TO:<b@d{number}.example>\r\n")).collect();
+        format!("MAIL FROM:<a@corp.example> BODY=8BITMIME\r\n{recipients}DATA\r\n")
+    }
+
+    /// What follows the number in the header.
+    fn content(&self) -> String {
+        let (fields, line) = match self.domains {
+            1 => ("", "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcd".to_owned()),
+            _ => (
+                "MIME-Version: 1.0\r\nContent-Type: text/html; charset=utf-8\r\nContent-Transfer-Encoding: 8bit\r\n",
+                "<tr><td>Schl\u{fc}ssel 4711</td><td>1,234.89</td></tr>".repeat(40),
+            ),
+        };
+        let line = line + "\r\n";
+        format!("{fields}\r\n{}", line.repeat(self.size.div_ceil(line.len())))
+    }
 }
 
 /// The results of sending.
 #[derive(Debug)]
 pub struct Heard {
-    /// Number of messages with a `250`.
+    /// Number of messages with a `250`, each counted once for each of its domains.
     pub accepted: u64,
     /// Time at which the first connection was opened.
     pub began: Instant,
@@ -79,7 +112,7 @@ pub async fn send(load: &Load, to: SocketAddr) -> Result<Heard> {
     }
     let ended = Instant::now();
     latencies.sort_unstable();
-    Ok(Heard { accepted: latencies.len() as u64, began, ended, latencies })
+    Ok(Heard { accepted: (latencies.len() * load.domains) as u64, began, ended, latencies })
 }
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -109,9 +142,9 @@ async fn device(
     mut turns: Turns,
 ) -> Result<Vec<Duration>> {
     let mut latencies = Vec::new();
-    let body = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcd\r\n".repeat(load.size.div_ceil(64));
+    let envelope = load.envelope();
     let head = format!("From: <a@corp.example>\r\nSubject: x\r\n{NUMBER}");
-    let mut message = format!("{head}{:010}\r\n\r\n{body}.\r\n", 0).into_bytes();
+    let mut message = format!("{head}{:010}\r\n{}.\r\n", 0, load.content()).into_bytes();
     loop {
         let first = next.fetch_add(load.per_connection, Ordering::Relaxed);
         if first >= load.messages {
@@ -138,10 +171,9 @@ async fn device(
                 turns.wait(load).await;
             }
             let at = Instant::now();
-            let envelope = b"MAIL FROM:<a@corp.example>\r\nRCPT TO:<b@partner.example>\r\nDATA\r\n";
-            wire.write_all(envelope).await?;
-            replies(&mut wire, &mut heard, 3, b"250").await?;
-            write!(&mut message[head.len()..], "{number:010}")?;
+            wire.write_all(envelope.as_bytes()).await?;
+            replies(&mut wire, &mut heard, load.domains + 2, b"250").await?;
+            write!(&mut message[head.len()..], "{:010}", number * load.domains)?;
             wire.write_all(&message).await?;
             wire.flush().await?;
             replies(&mut wire, &mut heard, 1, b"250").await?;

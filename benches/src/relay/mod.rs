@@ -2,6 +2,7 @@
 //! its processor time is read from `/proc`. References: Postfix, and a bare log-and-forward loop with the same
 //! durability, which is the upper limit.
 
+mod distance;
 pub mod generator;
 pub mod nodes;
 pub mod postfix;
@@ -9,6 +10,7 @@ pub mod process;
 pub mod reference;
 pub mod relays;
 pub mod sink;
+pub mod waits;
 mod wire;
 
 /// What stands between a device and the next hop.
@@ -22,7 +24,20 @@ pub enum Stage {
     EcdsaSite,
     /// A site whose relay signs with DKIM.
     SigningSite,
+    /// A signing site at which each of [`MAILING_DOMAINS`] is a destination of its own, as by MX.
+    Mailing,
 }
+
+impl Stage {
+    /// Whether its relay signs with DKIM.
+    #[must_use]
+    pub fn signs(self) -> bool {
+        matches!(self, Self::SigningSite | Self::Mailing)
+    }
+}
+
+/// Recipients of a mailing, each in another domain. A connector allows no more by default.
+pub const MAILING_DOMAINS: usize = 200;
 
 /// The results of one run.
 #[derive(Clone, Debug)]

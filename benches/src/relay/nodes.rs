@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 
 use posthouse_tests::{Ctl, Proc, try_http_get};
 
-use super::Stage;
 use super::relays::{Relay, local, wait_until, wait_until_it_answers};
+use super::waits::{NEXT_HOP_CONNECTIONS, Waits};
+use super::{MAILING_DOMAINS, Stage};
 
 /// Name of the configuration file in a node's directory.
 pub const NODE_FILE: &str = "node.toml";
@@ -24,18 +25,19 @@ pub struct Node {
 }
 
 impl Node {
-    fn start(program: &Path, dir: &Path, name: &str) -> Result<Self> {
+    fn start(program: &Path, dir: &Path, name: &str, waits: &Waits) -> Result<Self> {
+        let listen = local();
         let (smtp, http, socket) = (local(), local(), dir.join("node.sock"));
         let text = format!(
             "[node]\nname = \"{name}\"\ndata_dir = \"{d}/data\"\nfqdn = \"{name}.posthouse.example\"\n\
-             socket = \"{d}/node.sock\"\nhttp = \"{http}\"\n[cluster]\nlisten = \"{}\"\n[[smtp]]\nlisten = \"{smtp}\"\n\
-             service_port = 25\n[log]\nlevel = \"warn\"\n",
-            local(),
+             socket = \"{d}/node.sock\"\nhttp = \"{http}\"\n[cluster]\nlisten = \"{listen}\"\nadvertise = \"{}\"\n\
+             [[smtp]]\nlisten = \"{smtp}\"\nservice_port = 25\n[log]\nlevel = \"warn\"\n",
+            waits.node(listen)?,
             d = dir.display()
         );
         std::fs::create_dir_all(dir)?;
         std::fs::write(dir.join(NODE_FILE), text)?;
-        let process = start_node(program, dir);
+        let process = start_node(&waits.program(program), dir);
         wait_until("the node opens its socket", || socket.exists())?;
         Ok(Self { smtp, http, process, socket })
     }
@@ -71,8 +73,8 @@ pub fn run(ctl: &Ctl, command: &str) -> String {
 ///
 /// # Errors
 /// When it does not start.
-pub fn node(program: &Path, dir: &Path, next_hop: SocketAddr) -> Result<Node> {
-    let node = Node::start(program, dir, "n1")?;
+pub fn node(program: &Path, dir: &Path, next_hop: SocketAddr, waits: &Waits) -> Result<Node> {
+    let node = Node::start(program, dir, "n1", waits)?;
     let (config_dir, socket) = (dir.join("ctl").display().to_string(), node.socket.display().to_string());
     let local = Ctl::new(&["--config-dir", &config_dir, "--socket", &socket]);
     run(&local, "cluster init --name bench --context bench --smtp-name localhost");
@@ -80,20 +82,22 @@ pub fn node(program: &Path, dir: &Path, next_hop: SocketAddr) -> Result<Node> {
     let limit = "--max-inbound-connection-per-source unlimited";
     run(&ctl, &format!("connector create devices --template anonymous-relay --from 127.0.0.1 {limit}"));
     // As many connections as Postfix, which does not limit messages per connection either.
-    run(&ctl, &format!("route add * --to {next_hop} --max-connections 50 --max-messages-per-connection 10000"));
+    let limits = format!("--max-connections {NEXT_HOP_CONNECTIONS} --max-messages-per-connection 10000");
+    run(&ctl, &format!("route add * --to {next_hop} {limits}"));
     wait_until_it_answers("posthouse", node.smtp)?;
     Ok(node)
 }
 
-/// Creates three nodes, the first as [`node`] does. Returns when each has a shadow.
+/// Creates `count` nodes, the first as [`node`] does. Returns when each has a shadow.
 ///
 /// # Errors
 /// When they do not start.
-pub fn cluster(program: &Path, dir: &Path, next_hop: SocketAddr) -> Result<Vec<Node>> {
-    let mut nodes = vec![node(program, dir, next_hop)?];
+pub fn cluster(program: &Path, dir: &Path, next_hop: SocketAddr, count: usize, waits: &Waits) -> Result<Vec<Node>> {
+    let mut nodes = vec![node(program, dir, next_hop, waits)?];
     let ctl = administrator(dir);
-    for name in ["n2", "n3"] {
-        let node = Node::start(program, &dir.join(name), name)?;
+    for number in 2..=count {
+        let name = format!("n{number}");
+        let node = Node::start(program, &dir.join(&name), &name, waits)?;
         join(&ctl, &node.socket, "node")?;
         nodes.push(node);
     }
@@ -114,8 +118,8 @@ fn join(ctl: &Ctl, socket: &Path, kind: &str) -> Result<()> {
 ///
 /// # Errors
 /// When it does not start.
-pub fn single(name: &'static str, program: &Path, dir: &Path, sink: SocketAddr) -> Result<Relay> {
-    let node = node(program, dir, sink)?;
+pub fn single(name: &'static str, program: &Path, dir: &Path, sink: SocketAddr, waits: &Waits) -> Result<Relay> {
+    let node = node(program, dir, sink, waits)?;
     let mut relay = Relay::new(name, node.smtp);
     relay.add(node.process.child.id(), node);
     Ok(relay)
@@ -125,8 +129,16 @@ pub fn single(name: &'static str, program: &Path, dir: &Path, sink: SocketAddr) 
 ///
 /// # Errors
 /// When they do not start.
-pub fn copied(name: &'static str, program: &Path, dir: &Path, sink: SocketAddr, stage: Stage) -> Result<Relay> {
-    let (nodes, ctl) = (cluster(program, dir, sink)?, administrator(dir));
+pub fn copied(
+    name: &'static str,
+    program: &Path,
+    dir: &Path,
+    sink: SocketAddr,
+    stage: Stage,
+    waits: &Waits,
+) -> Result<Relay> {
+    let nodes = cluster(program, dir, sink, 3, waits)?;
+    let ctl = administrator(dir);
     let mut relay = Relay::new(name, nodes[0].smtp);
     nodes.into_iter().for_each(|node| relay.add(node.process.child.id(), node));
     if stage == Stage::Direct {
@@ -136,8 +148,16 @@ pub fn copied(name: &'static str, program: &Path, dir: &Path, sink: SocketAddr, 
     if stage == Stage::EcdsaSite {
         run(&ctl, "tls issue --smtp-name localhost --key-type ecdsa --yes");
     }
-    if stage == Stage::SigningSite {
+    if stage.signs() {
         run(&ctl, "dkim add corp.example");
+    }
+    if stage == Stage::Mailing {
+        let route = |number| {
+            format!("[route.d{number}]\naddress_spaces = \"d{number}.example\"\nto = \"{sink}\"\ntls = \"required\"\n")
+        };
+        let file = dir.join("routes.toml");
+        std::fs::write(&file, (0..MAILING_DOMAINS).map(route).collect::<String>())?;
+        run(&ctl, &format!("apply --yes -f {}", file.display()));
     }
     let (http, config, socket) = (local(), dir.join("front.toml"), dir.join("front.sock"));
     relay.smtp = local();

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 
 use super::Stage;
 use super::relays::{Relay, local, make_certificate, wait_until_it_answers};
+use super::waits::{NEXT_HOP_CONNECTIONS, Waits};
 use crate::proxy::proxies::haproxy;
 
 /// The settings that are tried, because each is the best under some load. A delay slows clients that send faster than
@@ -16,6 +17,8 @@ use crate::proxy::proxies::haproxy;
 pub fn variants(stage: Stage) -> &'static [&'static [&'static str]] {
     match stage {
         Stage::Direct => &[&["in_flow_delay = 0s"], &["in_flow_delay = 1s"]],
+        // A transaction for each domain, as by MX.
+        Stage::Mailing => &[&["smtp_destination_recipient_limit = 1"]],
         Stage::Site | Stage::EcdsaSite | Stage::SigningSite => &[
             &["in_flow_delay = 0s"],
             &["in_flow_delay = 0s", "smtp_tls_connection_reuse = yes"],
@@ -37,7 +40,7 @@ impl Drop for Running {
 ///
 /// # Errors
 /// When it is not installed or does not start.
-pub fn start(dir: &Path, sink: SocketAddr, stage: Stage, variant: &[&str]) -> Result<Relay> {
+pub fn start(dir: &Path, sink: SocketAddr, stage: Stage, waits: &Waits, variant: &[&str]) -> Result<Relay> {
     let smtp = local();
     let mut relay = Relay::new("postfix", smtp);
     relay.variant = variant.join(", ");
@@ -53,9 +56,10 @@ pub fn start(dir: &Path, sink: SocketAddr, stage: Stage, variant: &[&str]) -> Re
              smtp_tls_session_cache_database = btree:${data_directory}/smtp_scache\n",
         );
     }
-    if stage == Stage::SigningSite {
+    if stage.signs() {
         more.push_str(&format!("smtpd_milters = inet:{}\n", opendkim(&mut relay, dir)?));
     }
+    more.push_str(&format!("import_environment = MAIL_CONFIG MAIL_LOGTAG TZ LANG=C {}\n", waits.variables().join(" ")));
     let main = format!(
         "compatibility_level = 3.6\nqueue_directory = {d}/spool\ndata_directory = {d}/data\n\
          command_directory = /usr/sbin\ndaemon_directory = /usr/lib/postfix/sbin\nmail_owner = postfix\n\
@@ -64,7 +68,8 @@ pub fn start(dir: &Path, sink: SocketAddr, stage: Stage, variant: &[&str]) -> Re
          relayhost = [127.0.0.1]:{port}\ninet_interfaces = 127.0.0.1\ninet_protocols = ipv4\n\
          smtpd_peername_lookup = no\nsmtp_dns_support_level = disabled\nsmtp_host_lookup = native\n\
          default_process_limit = 600\nsmtpd_client_connection_count_limit = 0\n\
-         default_destination_concurrency_limit = 50\ninitial_destination_concurrency = 50\n\
+         default_destination_concurrency_limit = {NEXT_HOP_CONNECTIONS}\n\
+         initial_destination_concurrency = {NEXT_HOP_CONNECTIONS}\n\
          smtpd_tls_cert_file = {d}/etc/cert.pem\nsmtpd_tls_key_file = {d}/etc/key.pem\n\
          smtpd_tls_security_level = may\nalias_maps =\nalias_database =\n{more}",
         d = dir.display(),

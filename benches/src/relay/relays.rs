@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::free_port;
 
+use super::waits::Waits;
 use super::{Stage, process};
 use crate::proxy::proxies::haproxy;
 
@@ -93,9 +94,10 @@ pub(super) fn make_certificate(dir: &Path, stage: Stage) -> Result<()> {
 ///
 /// # Errors
 /// When it does not start.
-pub fn reference(dir: &Path, sink: SocketAddr, has_copy: bool, stage: Stage) -> Result<Relay> {
+pub fn reference(dir: &Path, sink: SocketAddr, has_copy: bool, stage: Stage, waits: &Waits) -> Result<Relay> {
     let mut relay = Relay::new(if has_copy { "loop-copied" } else { "loop" }, local());
-    let (program, is_site) = (std::env::current_exe()?, stage != Stage::Direct);
+    let program = waits.program(&std::env::current_exe()?);
+    let is_site = stage != Stage::Direct;
     let (role, loops) =
         if is_site { ("--site-loop", vec![local(), local(), local()]) } else { ("--loop", vec![relay.smtp]) };
     if is_site {
@@ -108,7 +110,7 @@ pub fn reference(dir: &Path, sink: SocketAddr, has_copy: bool, stage: Stage) -> 
             let (copy, log) = (local(), dir.join(format!("copy{number}")));
             relay.spawn(Command::new(&program).args(["--copy", &copy.to_string()]).arg(log))?;
             wait_until_it_answers("the copy", copy)?;
-            command.arg(copy.to_string());
+            command.arg(waits.node(copy)?.to_string());
         }
         relay.spawn(&mut command)?;
         wait_until_it_answers(relay.name, *listen)?;

@@ -59,14 +59,13 @@ impl Arrivals {
         self.began + std::time::Duration::from_micros(self.last_us.load(Ordering::Acquire))
     }
 
-    /// A message that lacks a signature which it needs counts as lost.
-    fn count(&self, message: &[u8], needs_signature: bool) {
+    /// A message that lacks a signature which it needs counts as lost. A mailing counts once for each `domain`.
+    fn count(&self, message: &[u8], domain: usize, needs_signature: bool) {
         if needs_signature && memmem::find(message, b"DKIM-Signature:").is_none() {
             return;
         }
         let Some(at) = memmem::find(message, NUMBER.as_bytes()) else { return };
-        let digits = message[at + NUMBER.len()..].iter().take_while(|byte| byte.is_ascii_digit());
-        let number = digits.fold(0_usize, |number, digit| number * 10 + usize::from(digit - b'0'));
+        let number = leading_number(&message[at + NUMBER.len()..]) + domain;
         let Some(times) = self.times.get(number) else { return };
         if times.fetch_add(1, Ordering::Relaxed) == 0 {
             let now = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -74,6 +73,11 @@ impl Arrivals {
             self.distinct.fetch_add(1, Ordering::AcqRel);
         }
     }
+}
+
+fn leading_number(text: &[u8]) -> usize {
+    let digits = text.iter().take_while(|byte| byte.is_ascii_digit());
+    digits.fold(0, |number, digit| number * 10 + usize::from(digit - b'0'))
 }
 
 /// A sink that runs as long as the runtime; each run starts a new count.
@@ -127,6 +131,7 @@ impl Sink {
     async fn converse(&self, wire: &mut (impl AsyncRead + AsyncWrite + Unpin), offers_tls: bool) -> Option<()> {
         let (mut held, mut answers) = (Vec::with_capacity(READ_BYTES), Vec::new());
         let (mut in_data, mut looked_at, mut verb) = (false, 0, Vec::new());
+        let mut domain = 0;
         while verb != b"STAR" {
             if verb == b"QUIT" || wire.read_buf(&mut held).await.ok()? == 0 {
                 return None;
@@ -143,13 +148,16 @@ impl Sink {
                         looked_at = held.len() - done;
                         break;
                     };
-                    self.arrivals.load().count(&rest[..data.min(HEADER_BYTES)], self.stage == Stage::SigningSite);
+                    self.arrivals.load().count(&rest[..data.min(HEADER_BYTES)], domain, self.stage.signs());
                     answers.extend_from_slice(b"250 2.0.0 counted\r\n");
                     (in_data, looked_at, done) = (false, 0, done + data + end);
                     continue;
                 }
                 let Some(length) = line(rest) else { break };
                 verb = rest[..length].get(..4).unwrap_or_default().to_ascii_uppercase();
+                if verb == b"RCPT" && self.stage == Stage::Mailing {
+                    domain = memmem::find(&rest[..length], b"@d").map_or(0, |at| leading_number(&rest[at + 2..]));
+                }
                 done += length;
                 answers.extend_from_slice(match verb.as_slice() {
                     b"EHLO" if offers_tls => b"250-sink.example\r\n250 STARTTLS\r\n".as_slice(),
