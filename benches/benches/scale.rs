@@ -1,5 +1,7 @@
-//! Measures whether cost grows faster than the work: each case at a usual size and at ten times that, with a new node or
-//! cluster each time. `cargo build --release && cargo bench -p posthouse-benches --bench scale`, with some gigabytes of
+//! Measures whether cost grows faster than the work: each case at a usual size and at ten times that, or with more
+//! nodes. Each size has a new node or cluster.
+//!
+//! `cargo build --release && cargo bench -p posthouse-benches --bench scale`, with some gigabytes of
 //! disk and a limit of more than 10,000 open files. Names of cases after `--` select them.
 
 use std::io::{BufRead, BufReader, Error, Result, Write};
@@ -7,6 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use futures_util::future::try_join_all;
 use posthouse_benches::relay::generator::{Load, send};
 use posthouse_benches::relay::nodes::{Node, administrator, cluster, node, run, start_node};
 use posthouse_benches::relay::sink::Sink;
@@ -21,19 +24,29 @@ use tokio::runtime::Runtime;
 type Figures = Vec<(&'static str, f64)>;
 type Case = fn(&Bench<'_>, u32) -> Result<Figures>;
 
-const CASES: [(&str, u32, Case); 8] = [
-    ("megabytes", 10, large_message),
-    ("connections", 1_000, connections),
-    ("aliases", 10_000, aliases),
-    ("devices", 5_000, devices),
-    ("delivered", 100_000, delivered),
-    ("takeover", 100_000, takeover),
-    ("failover", 10, failover),
+/// Each case with its sizes.
+const CASES: [(&str, &[u32], Case); 9] = [
+    ("megabytes", &[10, 100], large_message),
+    ("connections", &[1_000, 10_000], connections),
+    ("aliases", &[10_000, 100_000], aliases),
+    ("devices", &[5_000, 50_000], devices),
+    ("delivered", &[100_000, 1_000_000], delivered),
+    ("takeover", &[100_000, 1_000_000], takeover),
+    ("failover", &[10, 100], failover),
     // A cluster has 10,000 at most, and some from the start.
-    ("connectors", 999, connectors),
+    ("connectors", &[999, 9_990], connectors),
+    ("nodes", &[3, 5, 9], nodes),
 ];
 /// Messages with which the cost of a plain message is measured.
 const PLAIN_MESSAGES: usize = 40_000;
+/// Time for the first copies and comparisons of a new cluster, and then the time in which it is watched while idle.
+const SETTLING: Duration = Duration::from_secs(5);
+const IDLE: Duration = Duration::from_secs(15);
+/// Messages per second for a whole cluster: a busy site, far below the highest rate.
+const STEADY_RATE: f64 = 180.0;
+const STEADY_MESSAGES: usize = 1800;
+/// The same for each node, because messages of one node share their syncs.
+const NODE_CONNECTIONS: usize = 20;
 const SENDERS: u32 = 16;
 const TAKEOVER_MAX: Duration = Duration::from_secs(1200);
 
@@ -212,6 +225,41 @@ fn delivered(bench: &Bench<'_>, count: u32) -> Result<Figures> {
     Ok(figures)
 }
 
+/// A cluster of so many nodes: idle, at a steady rate, and as fast as it can. Each node gets the same share of the mail.
+fn nodes(bench: &Bench<'_>, count: u32) -> Result<Figures> {
+    let nodes = bench.cluster(bench.sink.address, count as usize)?;
+    let used = || nodes.iter().map(|node| process::cpu_alone(node.process.child.id())).sum::<Duration>();
+    let count = f64::from(count);
+    std::thread::sleep(SETTLING);
+    let before = used();
+    std::thread::sleep(IDLE);
+    let idle_share = (used() - before).as_secs_f64() / IDLE.as_secs_f64();
+
+    let mut status: Vec<f64> = (0..9).map(|_| bench.command("status")).collect();
+    status.sort_by(f64::total_cmp);
+
+    let microseconds = |messages: usize, rate: Option<f64>| -> Result<f64> {
+        let each = messages / nodes.len();
+        let load = Load { rate: rate.map(|rate| rate / count), ..Load::plain(1024, NODE_CONNECTIONS, each) };
+        let load = Load { per_connection: each / load.connections, ..load };
+        let arrivals = bench.sink.expect(each);
+        let before = used();
+        let began = Instant::now();
+        bench.runtime.block_on(try_join_all(nodes.iter().map(|node| send(&load, node.smtp))))?;
+        let are_delivered = || nodes.iter().all(|node| node.metric(MESSAGES) == 0.0);
+        until(TAKEOVER_MAX, "all arrive", || (arrivals.distinct() == each as u64 && are_delivered()).then_some(()));
+        let idle = idle_share * began.elapsed().as_secs_f64();
+        Ok(((used() - before).as_secs_f64() - idle) * 1e6 / (each * nodes.len()) as f64)
+    };
+    Ok(vec![
+        ("idle, % of a processor for each node", idle_share * 100.0 / count),
+        ("status, ms", status[status.len() / 2] * 1e3),
+        ("a message at a steady rate, µs", microseconds(STEADY_MESSAGES, Some(STEADY_RATE))?),
+        ("a message at the highest rate, µs", microseconds(PLAIN_MESSAGES, None)?),
+        ("memory of each node, MB", nodes.iter().map(megabytes).sum::<f64>() / count),
+    ])
+}
+
 /// Size of the files in `dir`. A file may be deleted meanwhile.
 fn file_megabytes(dir: &Path) -> Result<f64> {
     Ok(std::fs::read_dir(dir)?.filter_map(|file| Some(file.ok()?.metadata().ok()?.len() as f64 / 1e6)).sum())
@@ -250,6 +298,15 @@ fn failover(bench: &Bench<'_>, count: u32) -> Result<Figures> {
     Ok(times_to_first_delivery(count as usize).map(|(way, took)| (way, took.as_secs_f64())).to_vec())
 }
 
+/// Prints a column for each size, and the growth from the first size to the last.
+fn print_case(name: &str, sizes: &[u32], columns: &[Figures]) {
+    println!("{name:<44}{}", String::from_iter(sizes.iter().map(|size| format!(" {size:>9}"))));
+    for (row, (what, first)) in columns[0].iter().enumerate() {
+        let values = String::from_iter(columns.iter().map(|figures| format!(" {:>9.2}", figures[row].1)));
+        println!("  {what:<42}{values} {:>6.1} x", columns[columns.len() - 1][row].1 / first);
+    }
+}
+
 fn main() -> Result<()> {
     // Cargo adds `--bench`.
     let only: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();
@@ -260,17 +317,14 @@ fn main() -> Result<()> {
     let (runtime, dir) = (Runtime::new()?, std::env::temp_dir().join("posthouse-bench-scale"));
     let sink = runtime.block_on(Sink::start(Stage::Direct))?;
     let bench = Bench { runtime: &runtime, sink: &sink, dir: &dir };
-    for (name, usual, case) in
+    for (name, sizes, case) in
         CASES.into_iter().filter(|(name, ..)| only.is_empty() || only.iter().any(|word| word == name))
     {
-        let [small, large] = [usual, usual * 10].map(|count| {
+        let measure = |size: &u32| {
             let _ = std::fs::remove_dir_all(&dir);
-            case(&bench, count)
-        });
-        println!("{name:<44} {usual:>9} {:>9}", usual * 10);
-        for ((what, small), (_, large)) in small?.into_iter().zip(large?) {
-            println!("  {what:<42} {small:>9.2} {large:>9.2} {:>6.1} x", large / small);
-        }
+            case(&bench, *size)
+        };
+        print_case(name, sizes, &sizes.iter().map(measure).collect::<Result<Vec<_>>>()?);
     }
     std::fs::remove_dir_all(&dir)
 }
