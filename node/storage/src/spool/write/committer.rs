@@ -286,6 +286,10 @@ impl<'a> CommitLoop<'a> {
         let mut group = ChangeGroup::new(first);
         group.take_waiting(&mut self.changes);
         if group.messages > 0 && !group.is_full() {
+            self.group_commit.wait_on_slow_disk();
+            group.take_waiting(&mut self.changes);
+        }
+        if group.messages > 0 && !group.is_full() {
             let is_copied = self.state.copies.frames.is_live();
             let room = if is_copied { room_in_small_group(group.changes.len(), group.bytes) } else { 0 };
             self.group_commit.wait(group.messages, room);
@@ -343,8 +347,9 @@ impl<'a> CommitLoop<'a> {
         self.is_busy = batch.has_deliveries || batch.totals.commits > 0;
         self.batch_capacity = (batch.batch.size_in_bytes() * 5 / 4).clamp(BATCH_CAPACITY_MIN, BATCH_CAPACITY_MAX);
 
+        let began = Instant::now();
         write(self.store, self.state, batch, &mut self.changes, &mut self.watermark, &self.metrics);
-        self.group_commit.note_written(group.messages);
+        self.group_commit.note_written(group.messages, began.elapsed());
         self.overlay.end_batch();
         if self.store.is_failing() {
             // A record that was not stored must not be copied later: the report about its failed recipients is gone.

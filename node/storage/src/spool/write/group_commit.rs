@@ -4,7 +4,8 @@
 //! complete. A message that arrives alone never waits.
 //!
 //! With a shadow a group also costs a round trip and a second sync, so a small group waits for all of them. It also
-//! waits for the clients of the last group, whose next messages count as arriving only from `DATA` on.
+//! waits for the clients of the last group, whose next messages count as arriving only from `DATA` on. On a slow
+//! disk it waits longer for these clients (`slow_disk.rs`).
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,8 +15,9 @@ use posthouse_runtime::system::thread::{self, Thread};
 use tokio::time::Instant;
 
 use super::committer::CHANNEL_CHANGES_MAX;
+use super::slow_disk::SlowDisk;
 
-/// The longest wait.
+/// The longest wait on a fast disk.
 pub(super) const GROUP_WAIT_MAX: Duration = Duration::from_millis(2);
 /// The part of it in which the clients of the last group may send their next messages.
 const RETURN_WAIT_MAX: Duration = Duration::from_millis(1);
@@ -40,6 +42,8 @@ pub(in crate::spool) struct OpenMessages {
     messages: AtomicUsize,
     /// How many more of them the committer waits for.
     awaited: AtomicUsize,
+    /// Messages that have stopped arriving since the last group with messages was written.
+    ended: AtomicUsize,
     committer: OnceLock<Thread>,
 }
 
@@ -56,7 +60,8 @@ impl OpenMessage {
 
 impl Drop for OpenMessage {
     fn drop(&mut self) {
-        let OpenMessages { messages, awaited, committer } = &*self.0;
+        let OpenMessages { messages, awaited, ended, committer } = &*self.0;
+        ended.fetch_add(1, Ordering::SeqCst);
         messages.fetch_sub(1, Ordering::SeqCst);
         // Only the last awaited message wakes the committer.
         let left = awaited.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
@@ -78,20 +83,46 @@ pub(in crate::spool) struct GroupCommit {
     slow: usize,
     /// Messages of the last group that had any, and when it was written.
     last_group: (usize, Instant),
+    slow_disk: SlowDisk,
 }
 
 impl GroupCommit {
     /// Call it on the committer's thread.
     pub(in crate::spool) fn new(open: Arc<OpenMessages>) -> Self {
         open.committer.get_or_init(thread::current);
-        Self { open, fewest: 0, since: Instant::now(), slow: 0, last_group: (0, Instant::now()) }
+        Self {
+            open,
+            fewest: 0,
+            since: Instant::now(),
+            slow: 0,
+            last_group: (0, Instant::now()),
+            slow_disk: SlowDisk::default(),
+        }
     }
 
     /// Notes a group with so many new messages, after its write.
-    pub(in crate::spool) fn note_written(&mut self, messages: usize) {
+    pub(in crate::spool) fn note_written(&mut self, messages: usize, took: Duration) {
         if messages > 0 {
             self.last_group = (messages, Instant::now());
+            self.open.ended.store(0, Ordering::SeqCst);
+            self.slow_disk.note_write(took);
         }
+    }
+
+    /// On a slow disk, lets a group wait until each client of the last group has sent its next message.
+    pub(in crate::spool) fn wait_on_slow_disk(&mut self) {
+        let (clients, written) = self.last_group;
+        let Some(deadline) = self.slow_disk.deadline(written) else { return };
+        let clients = clients.min(AWAITED_MAX);
+        let missing = || clients.saturating_sub(self.open.ended.load(Ordering::SeqCst));
+        let mut awaited = usize::MAX;
+        // Again if a message has ended before `awaited` was set.
+        while awaited != missing() {
+            awaited = missing();
+            self.open.awaited.store(awaited, Ordering::SeqCst);
+        }
+        self.park(deadline);
+        self.slow_disk.note_wait(clients, missing());
     }
 
     /// Lets a group of `messages` wait until half of the arriving messages are complete, and for more while there is
@@ -198,13 +229,38 @@ mod tests {
         for (last, messages, room, expected) in
             [(20, 1, 31, 19), (20, 1, 5, 5), (20, 1, 0, 0), (20, 25, 7, 0), (1, 1, 31, 0)]
         {
-            gathering.note_written(last);
-            gathering.note_written(0);
+            gathering.note_written(last, Duration::ZERO);
+            gathering.note_written(0, Duration::ZERO);
             assert_eq!(gathering.expected(messages, room), expected, "{messages} after {last}, room for {room}");
         }
-        gathering.note_written(20);
+        gathering.note_written(20, Duration::ZERO);
         tokio::time::advance(RETURN_WITHIN).await;
         assert_eq!(gathering.expected(1, 31), 0, "a device that comes later does not wait");
+    }
+
+    #[test]
+    fn a_slow_disk_waits_until_the_clients_have_returned() {
+        let begun = Arc::new(OpenMessages::default());
+        let mut gathering = at_once(&begun);
+        let far_deadline = Instant::now() + Duration::from_secs(60);
+        for arrived_during_the_sync in [0, 5] {
+            gathering.note_written(3, Duration::from_millis(5));
+            drop(begin(&begun, arrived_during_the_sync));
+            gathering.note_written(3, Duration::from_millis(5));
+            gathering.last_group.1 = far_deadline;
+            drop(begin(&begun, 1));
+            thread::scope(|scope| {
+                scope.spawn(|| {
+                    while begun.awaited.load(Ordering::SeqCst) != 2 && Instant::now() < far_deadline {
+                        thread::yield_now();
+                    }
+                    drop(begin(&begun, 2));
+                });
+                gathering.wait_on_slow_disk();
+                assert_eq!(begun.ended.load(Ordering::SeqCst), 3);
+            });
+        }
+        assert!(Instant::now() < far_deadline, "the last client did not end the wait");
     }
 
     #[test]

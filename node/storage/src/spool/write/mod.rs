@@ -7,6 +7,7 @@ mod group_commit;
 mod inbox;
 pub(super) mod large_body;
 pub(super) mod message_update;
+mod slow_disk;
 mod spare_batch;
 pub(super) mod upkeep;
 pub(super) mod write_batch;
