@@ -22,6 +22,7 @@ use hyper_util::rt::TokioIo;
 use posthouse_runtime::certificate_rule::{CertificateRule, ServerChain, client_config, provider};
 use posthouse_runtime::client_tls::certificate_probe_config;
 use posthouse_runtime::hosts;
+use posthouse_runtime::system::TcpStream;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
@@ -130,9 +131,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// before it delays an election.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(1000);
-/// The same on a channel for large streams. Its ping can wait behind a window of 1 MiB, which takes eight round trips in
-/// TCP's slow start: 1.2 s to a node at 150 ms.
+/// The same on a channel for large streams. Its ping can wait behind 1 MiB, which takes eight round trips in TCP's slow
+/// start: 1.2 s to a node at 150 ms.
 const STREAM_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Bytes that the kernel takes beyond what the link carries. Pings and other calls wait behind these bytes, and without
+/// the limit behind several megabytes of a snapshot or of copies.
+#[cfg(not(feature = "simulation"))]
+const UNSENT_BYTES_MAX: u32 = 512 << 10;
 /// Bytes of one write to a member: a chunk of a message with its framing.
 const WRITE_BYTES_MAX: usize = 272 << 10;
 
@@ -274,8 +279,7 @@ fn channel(
         .connect_with_connector_lazy(tower::service_fn(move |_| {
             let (config, address, name, check) = (config(), address.clone(), name.clone(), check.clone());
             async move {
-                let tcp = hosts::connect(&address).await?;
-                tcp.set_nodelay(true)?;
+                let tcp = connect_to_member(&address).await?;
                 let name = ServerName::try_from(name).map_err(std::io::Error::other)?;
                 let mut tls = TlsConnector::from(config).connect(name, tcp).await?;
                 tls.get_mut().1.set_buffer_limit(Some(WRITE_BYTES_MAX));
@@ -284,6 +288,15 @@ fn channel(
                 Ok::<_, std::io::Error>(TokioIo::new(tls))
             }
         }))
+}
+
+async fn connect_to_member(address: &str) -> std::io::Result<TcpStream> {
+    let tcp = hosts::connect(address).await?;
+    tcp.set_nodelay(true)?;
+    // The connection also works without the option, which some sandboxes lack.
+    #[cfg(not(feature = "simulation"))]
+    let _ = socket2::SockRef::from(&tcp).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+    Ok(tcp)
 }
 
 /// The certificate that the server at `address` shows. It is not verified, so it only explains why a call has failed. The

@@ -392,3 +392,15 @@ fn a_joiner_tells_its_secret_to_a_member_of_its_tokens_cluster_and_to_nobody_els
     assert!(!joiner_accepts(&issue(&house, IdentityRole::Admin), &house.authority), "an administrator is no member");
     assert!(!joiner_accepts(&issue(&house, IdentityRole::Front), &house.authority), "nor is a front");
 }
+
+#[tokio::test]
+async fn little_waits_in_the_kernel_for_a_slow_link() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    socket2::SockRef::from(&listener).set_recv_buffer_size(64 << 10).unwrap();
+    let tcp = connect_to_member(&listener.local_addr().unwrap().to_string()).await.unwrap();
+    tcp.writable().await.unwrap();
+
+    let piece = vec![0; 64 << 10];
+    let taken: usize = std::iter::from_fn(|| tcp.try_write(&piece).ok()).sum();
+    assert!((256 << 10..1 << 20).contains(&taken), "a ping would wait behind {taken} bytes");
+}
