@@ -32,7 +32,7 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A disk gets no more copies or questions while one write has not returned for so long.
 const HANG_MAX: Duration = Duration::from_secs(3);
 /// Frames that are being stored at a time. One write may store all of them.
-const FRAMES_AT_ONCE: usize = 16;
+const FRAMES_AT_ONCE: usize = 32;
 /// Copies listed on a page.
 const PAGE_ENTRIES: usize = small_in_simulation(10_000, 8);
 /// Messages in one question at most.

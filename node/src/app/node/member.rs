@@ -50,6 +50,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(small_in_simulation(6 * 360
 /// Largest HTTP/2 frame on the port for other members. With the default of 16 KiB, each 16 KiB of copied messages would
 /// need a second TLS record for nine bytes.
 const HTTP2_FRAME_BYTES: u32 = 256 << 10;
+/// Bytes that a caller may have under way. With hyper's 1 MiB, a large copy waits for a round trip after each megabyte.
+const HTTP2_WINDOW_BYTES: u32 = 8 << 20;
 
 /// What every step of the start needs.
 struct Starting {
@@ -378,6 +380,8 @@ impl Node {
         );
         let router = Server::builder()
             .max_frame_size(HTTP2_FRAME_BYTES)
+            .initial_stream_window_size(HTTP2_WINDOW_BYTES)
+            .initial_connection_window_size(HTTP2_WINDOW_BYTES)
             .add_service(raft.peer_server())
             .add_service(CountsService::server(&delivery.counts, raft.view(), raft.calls()))
             .add_service(JournalService::server(&context.journal))

@@ -32,9 +32,10 @@ const CAUGHT_UP_BYTES: usize = 256 << 10;
 pub(in crate::spool) const ARRIVING_BYTES_MAX: usize = 2 << 20;
 /// As above for messages that are sent again: new ones come first.
 pub(super) const AGAIN_BYTES_MAX: usize = 1 << 20;
-/// A link that confirms a chunk in this time has more than 40 Mbit/s. It may have twice as much under way, so that it is
-/// not idle while the other node syncs.
-const FAST_CHUNK_MAX: Duration = Duration::from_millis(50);
+/// A fast link may have as much under way as it confirms in this time, so that it is not idle during a round trip...
+const WINDOW_TIME: Duration = Duration::from_millis(250);
+/// ...up to this.
+const WINDOW_BYTES_MAX: usize = 8 << 20;
 
 /// What happens once a write is stored on both nodes.
 #[derive(Default)]
@@ -112,8 +113,8 @@ struct State {
     bytes: usize,
     /// When the other node last confirmed something, or got the first frame after it had confirmed all.
     answered: Option<Instant>,
-    /// Whether the last large frame was confirmed within [`FAST_CHUNK_MAX`].
-    is_fast: bool,
+    /// Bytes that the link confirms in [`WINDOW_TIME`], judged by the last large frame.
+    window: usize,
     /// The last frame with messages that were accepted before it was confirmed.
     overdue: Option<Ticket>,
     rounds: VecDeque<Round>,
@@ -124,6 +125,8 @@ struct State {
 struct Unconfirmed {
     number: u64,
     bytes: usize,
+    /// Bytes that were not confirmed when it was added, its own included.
+    under_way: usize,
     since: Instant,
     ends: Vec<MessageId>,
 }
@@ -146,7 +149,7 @@ impl State {
         if self.unconfirmed.is_empty() {
             self.answered = Some(since);
         }
-        self.unconfirmed.push_back(Unconfirmed { number: self.number, bytes, since, ends });
+        self.unconfirmed.push_back(Unconfirmed { number: self.number, bytes, under_way: self.bytes, since, ends });
         self.outgoing.push_back(frame);
     }
 
@@ -209,9 +212,9 @@ impl FrameQueue {
         (Some(ticket), Vec::new())
     }
 
-    /// Sends a chunk of a large message once fewer than `bytes_max` are not confirmed. `link` is the connection that
-    /// has the chunks before. Returns the connection that has this one, too; `None` if there is no room in `wait_max`,
-    /// and the copy must be made later.
+    /// Sends a chunk of a large message once fewer than `bytes_max` are not confirmed, or on a fast link up to four
+    /// times as many. `link` is the connection that has the chunks before. Returns the connection that has this one,
+    /// too; `None` if there is no room in `wait_max`, and the copy must be made later.
     ///
     /// # Cancel safety
     /// Cancel safe: the chunk is sent completely or not at all.
@@ -230,7 +233,8 @@ impl FrameQueue {
             {
                 let mut state = self.lock();
                 let live = state.link.filter(|live| chunk == 0 || link == Some(*live))?;
-                let bytes_max = if state.is_fast { 2 * bytes_max } else { bytes_max };
+                let window = state.window.clamp(ARRIVING_BYTES_MAX, WINDOW_BYTES_MAX);
+                let bytes_max = bytes_max * window / ARRIVING_BYTES_MAX;
                 if state.bytes == 0 || state.bytes + bytes.len() <= bytes_max {
                     let chunks = vec![CopiedChunk { id, chunk, bytes }];
                     state.add(Frame { chunks, ..Frame::default() });
@@ -325,7 +329,8 @@ impl FrameQueue {
         while let Some(stored) = state.unconfirmed.pop_front_if(|sent| sent.number <= number) {
             state.bytes = state.bytes.saturating_sub(stored.bytes);
             if stored.bytes >= CHUNK_BYTES {
-                state.is_fast = stored.since.elapsed() < FAST_CHUNK_MAX;
+                let took = stored.since.elapsed().max(Duration::from_millis(1));
+                state.window = (stored.under_way as f64 * WINDOW_TIME.div_duration_f64(took)) as usize;
             }
             self.seconds.get_or_init(|| metrics::histogram!(COPY_SECONDS)).record(stored.since.elapsed());
         }
@@ -472,7 +477,7 @@ impl FrameQueue {
         state.link = None;
         state.outgoing.clear();
         let ends = state.unconfirmed.drain(..).flat_map(|frame| frame.ends).collect();
-        (state.bytes, state.is_fast) = (0, false);
+        (state.bytes, state.window) = (0, 0);
         self.filled.notify_one();
         self.drained.notify_waiters();
         let settled: Vec<Settled> = state.rounds.drain(..).map(|round| round.settled).collect();
@@ -517,19 +522,32 @@ impl FrameQueue {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn only_a_fast_link_has_more_under_way() {
+    /// Chunks under way after some round trips on a link that carries `mbit` per second.
+    async fn chunks_under_way(round_trip_ms: u64, mbit: u64) -> u64 {
         let frames = FrameQueue::default();
-        let ((link, _), mut sent) = (frames.open(), 0);
-        let (fast, slow) = (Instant::now() + Duration::from_secs(3600), Instant::now() - FAST_CHUNK_MAX);
-        for (expected, since) in [(7, fast), (15, slow), (7, slow)] {
-            let (before, chunk) = (sent, || (MessageId(1), 0, vec![0; CHUNK_BYTES].into()));
+        let (link, _) = frames.open();
+        let chunk = || (MessageId(1), 0, Bytes::from_static(&[0; CHUNK_BYTES]));
+        let mut sent = 0;
+        let mut under_way = 0;
+        for _ in 0..10 {
+            under_way = 0;
             while frames.send_chunk(None, chunk(), ARRIVING_BYTES_MAX, Duration::ZERO).await.is_some() {
-                sent += 1;
+                under_way += 1;
             }
-            assert_eq!(sent - before, expected);
-            frames.lock().unconfirmed.iter_mut().for_each(|frame| frame.since = since);
+            let on_the_wire = Duration::from_micros(under_way * CHUNK_BYTES as u64 * 8 / mbit);
+            tokio::time::advance(Duration::from_millis(round_trip_ms) + on_the_wire).await;
+            sent += under_way;
             frames.confirm(link, sent);
+        }
+        under_way
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_fast_link_has_more_under_way() {
+        for (round_trip_ms, mbit, chunks) in
+            [(1, 20, 7), (10, 100, 11), (10, 1000, 31), (150, 1000, 31), (400, 1000, 7)]
+        {
+            assert_eq!(chunks_under_way(round_trip_ms, mbit).await, chunks, "{round_trip_ms} ms, {mbit} Mbit/s");
         }
     }
 }
