@@ -1,10 +1,11 @@
 //! Counts by name, and their stored form. A row is the length of the name, the name, a mask of the counts that are not
 //! zero, and these counts; all numbers are protobuf's varints.
 
-use std::collections::HashMap;
 use std::ops::{Index, IndexMut};
 
 use prost::encoding::{decode_varint, encode_varint};
+
+use super::names::Names;
 
 /// Deliveries are counted by the first of these times that they have not exceeded.
 pub const DELIVERY_BOUNDS_MS: [u64; 10] =
@@ -67,11 +68,28 @@ impl Counts {
         self.0.iter_mut().zip(&other.0).for_each(|(sum, count)| *sum = sum.wrapping_add(*count));
     }
 
+    /// Adds the counts with which `page` begins, and takes them from it. Counts of later versions are skipped.
+    fn add_stored(&mut self, page: &mut &[u8]) -> Option<()> {
+        let mut mask = decode_varint(page).ok()?;
+        while mask != 0 {
+            let value = decode_varint(page).ok()?;
+            if let Some(count) = self.0.get_mut(mask.trailing_zeros() as usize) {
+                *count = count.wrapping_add(value);
+            }
+            mask &= mask - 1;
+        }
+        Some(())
+    }
+
     fn encode(&self, name: &[u8], out: &mut Vec<u8>) {
         encode_varint(name.len() as u64, out);
         out.extend_from_slice(name);
-        encode_varint(self.0.iter().rev().fold(0, |mask, count| mask << 1 | u64::from(*count > 0)), out);
-        self.0.iter().filter(|count| **count > 0).for_each(|count| encode_varint(*count, out));
+        let mut mask = self.0.iter().rev().fold(0, |mask, count| mask << 1 | u64::from(*count > 0));
+        encode_varint(mask, out);
+        while mask != 0 {
+            encode_varint(self.0[mask.trailing_zeros() as usize], out);
+            mask &= mask - 1;
+        }
     }
 }
 
@@ -92,32 +110,43 @@ impl IndexMut<Count> for Counts {
 /// Counts by name, in the order in which the names came.
 #[derive(Debug, Default)]
 pub struct Table {
-    places: HashMap<Box<[u8]>, usize>,
-    rows: Vec<(Box<[u8]>, Counts)>,
+    names: Names,
+    /// In the order of `names`.
+    counts: Vec<Counts>,
     /// The place of the last name, which mostly comes again.
     last: usize,
 }
 
 impl Table {
     pub fn rows(&self) -> impl Iterator<Item = (&[u8], &Counts)> {
-        self.rows.iter().map(|(name, counts)| (&**name, counts))
+        self.names.iter().zip(&self.counts)
     }
 
     /// The counts of a name, or of [`OTHER`] if the table has `names_max` other names.
     pub(super) fn row(&mut self, name: &[u8], names_max: usize) -> &mut Counts {
-        let name = &name[..name.len().min(NAME_BYTES_MAX)];
-        if self.rows.get(self.last).is_none_or(|(last, _)| **last != *name) {
-            self.last = match self.places.get(name) {
-                Some(place) => *place,
-                None if self.rows.len() >= names_max => return self.row(OTHER, usize::MAX),
-                None => {
-                    self.places.insert(name.into(), self.rows.len());
-                    self.rows.push((name.into(), Counts::default()));
-                    self.rows.len() - 1
-                }
-            };
+        if self.names.get(self.last) != Some(name) {
+            self.last = self.place(name, names_max);
         }
-        &mut self.rows[self.last].1
+        &mut self.counts[self.last]
+    }
+
+    /// Adds the rows of a page, with the limit of [`Table::row`].
+    pub(super) fn add_page(&mut self, mut page: &[u8], names_max: usize) {
+        while let Some(name) = take_name(&mut page) {
+            let place = self.place(name, names_max);
+            if self.counts[place].add_stored(&mut page).is_none() {
+                return;
+            }
+        }
+    }
+
+    fn place(&mut self, name: &[u8], names_max: usize) -> usize {
+        let name = &name[..name.len().min(NAME_BYTES_MAX)];
+        let Some(place) = self.names.find_or_add(name, names_max) else { return self.place(OTHER, usize::MAX) };
+        if place == self.counts.len() {
+            self.counts.push(Counts::default());
+        }
+        place
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -125,22 +154,20 @@ impl Table {
     }
 }
 
-/// The rows of a page. Counts of later versions are skipped.
+/// The rows of a page.
 pub(super) fn decode(mut page: &[u8]) -> impl Iterator<Item = (&[u8], Counts)> {
     std::iter::from_fn(move || {
-        page.first()?;
-        let length = usize::try_from(decode_varint(&mut page).ok()?).ok()?;
-        let name = page.split_off(..length)?;
-        let (mut mask, mut counts) = (decode_varint(&mut page).ok()?, Counts::default());
-        while mask != 0 {
-            let value = decode_varint(&mut page).ok()?;
-            if let Some(count) = counts.0.get_mut(mask.trailing_zeros() as usize) {
-                *count = value;
-            }
-            mask &= mask - 1;
-        }
+        let name = take_name(&mut page)?;
+        let mut counts = Counts::default();
+        counts.add_stored(&mut page)?;
         Some((name, counts))
     })
+}
+
+fn take_name<'a>(page: &mut &'a [u8]) -> Option<&'a [u8]> {
+    page.first()?;
+    let length = usize::try_from(decode_varint(page).ok()?).ok()?;
+    page.split_off(..length)
 }
 
 /// A page with `more` added to it.

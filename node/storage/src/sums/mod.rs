@@ -2,6 +2,7 @@
 //! each second and adds it to the pages of the hour.
 
 mod counts;
+mod names;
 mod report;
 #[cfg(test)]
 mod tests;

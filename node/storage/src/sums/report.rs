@@ -88,7 +88,7 @@ impl Reports<'_> {
             for (hour_ms, _) in stamps {
                 let prefix = [&time_key(*hour_ms)[..], &[dimension as u8]].concat();
                 for row in self.store.scan(Kind::NAMES, (&prefix, &prefix), false)? {
-                    add_page(table, row?.value());
+                    table.add_page(row?.value(), NAMES_MAX);
                 }
             }
             return Ok(());
@@ -115,14 +115,10 @@ impl Reports<'_> {
                     encoded
                 }
             };
-            add_page(table, &cached[hash.len()..]);
+            table.add_page(&cached[hash.len()..], NAMES_MAX);
         }
         Ok(())
     }
-}
-
-fn add_page(table: &mut Table, page: &[u8]) {
-    decode(page).for_each(|(name, counts)| table.row(name, NAMES_MAX).add(&counts));
 }
 
 fn within<'a>(stamps: &'a [(i64, u64)], period: &Range<i64>) -> &'a [(i64, u64)] {

@@ -95,3 +95,23 @@ fn messages_count_under_their_own_names() {
         assert_eq!(BTreeMap::from_iter(found.rows()), BTreeMap::from_iter(expected.rows()));
     }
 }
+
+#[test]
+fn a_table_adds_up_as_a_plain_list_does() {
+    let mut table = Table::default();
+    let mut list: Vec<(Vec<u8>, u64)> = Vec::new();
+    for number in 0..2_000_u64 {
+        let hash = xxhash_rust::xxh3::xxh3_64(&number.to_be_bytes());
+        // Some names are empty, and some begin with others.
+        let name = (hash % 500).to_string().repeat((hash >> 32) as usize % 3).into_bytes();
+        table.row(&name, 300)[Count::Bytes] += number;
+
+        let is_known = list.iter().any(|(known, _)| *known == name);
+        let name = if is_known || list.len() < 300 { name } else { OTHER.to_vec() };
+        match list.iter_mut().find(|(known, _)| *known == name) {
+            Some((_, bytes)) => *bytes += number,
+            None => list.push((name, number)),
+        }
+    }
+    assert_eq!(Vec::from_iter(table.rows().map(|(name, counts)| (name.to_vec(), counts[Count::Bytes]))), list);
+}
