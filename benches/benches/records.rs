@@ -35,6 +35,12 @@ fn main() {
         site.report(None);
         println!("  {}: the first report builds its cache in {:.1?}", site.size, began.elapsed());
     }
+    let sites = sites.map(Site::reopen);
+    for site in &sites {
+        let began = Instant::now();
+        site.report(None);
+        println!("  {}: the first report after a start takes {:.1?}", site.size, began.elapsed());
+    }
     compare("report by device", &sites, |site| site.report(None));
     compare("report by device and month", &sites, |site| site.report(Some(Unit::Month)));
     compare("totals by day", &sites, |site| {
@@ -109,6 +115,12 @@ impl Site {
             println!("  {size}: {} MiB on disk, {} MiB as the limits count", disk_mib(site.dir.path()), counted >> 20);
             site
         })
+    }
+
+    fn reopen(self) -> Self {
+        let Self { store, size, devices, now_ms, dir } = self;
+        drop(store);
+        Self { store: JournalStore::open(dir.path(), "bench").unwrap(), size, devices, now_ms, dir }
     }
 
     fn count(&self) {
