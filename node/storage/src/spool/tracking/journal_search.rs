@@ -2,17 +2,16 @@
 //! journals have counts once. Blocking.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::ops::{Range, RangeInclusive};
 use std::time::Instant;
 
-use memchr::memmem::{self, Finder};
+use memchr::memmem::Finder;
 
 use super::blocks::{items, second_of, unpack};
+use super::prefilter::Prefilter;
 use super::query::{ARRIVAL_MAX_MS, EXPORT_PAGE_MESSAGES, IDS_AHEAD_MAX_MS, PAGE_ROWS_MAX, PAGE_TIME};
 use super::{
-    AnyPart, RecipientEnd, TrackingEventKind, TrackingFilter, TrackingHead, TrackingRecord, TrackingStatus,
-    TrackingStep,
+    RecipientEnd, TrackingEventKind, TrackingFilter, TrackingHead, TrackingRecord, TrackingStatus, TrackingStep,
 };
 use crate::journal::{JournalError, JournalStore, Kind, Row, time_key};
 use crate::spool::{MessageId, TrackingPage};
@@ -29,10 +28,7 @@ pub struct JournalSearch<'a> {
     filter: &'a TrackingFilter,
     /// For an export: the period of the events, and the oldest messages come first.
     events_in: Option<Range<i64>>,
-    /// Every matching head has this text, in any case. It saves parsing the other heads.
-    needle: Finder<'static>,
-    /// The same for each word of a search in all fields.
-    word_needles: Vec<Finder<'static>>,
+    prefilter: Prefilter,
     /// Every step with the wanted end has one of these texts.
     end_needles: Vec<Finder<'static>>,
     began: Instant,
@@ -43,16 +39,13 @@ pub struct JournalSearch<'a> {
 impl<'a> JournalSearch<'a> {
     #[must_use]
     pub fn new(store: &'a JournalStore, filter: &'a TrackingFilter) -> Self {
-        let needle = Finder::new(&filter.needle()).into_owned();
-        let word_needles = filter.words.iter().map(|word| Finder::new(&word.needle()).into_owned()).collect();
         let end_needles =
             filter.end.iter().flat_map(RecipientEnd::kinds).map(|kind| Finder::new(kind.as_str())).collect();
         Self {
             store,
             filter,
             events_in: None,
-            needle,
-            word_needles,
+            prefilter: Prefilter::new(filter),
             end_needles,
             began: Instant::now(),
             page: TrackingPage::default(),
@@ -110,7 +103,8 @@ impl<'a> JournalSearch<'a> {
     /// Adds the matching messages of one second. Returns whether the page ends.
     fn read(&mut self, blocks: &[Row], ids: &RangeInclusive<MessageId>) -> bool {
         let limit = if self.events_in.is_some() { EXPORT_PAGE_MESSAGES } else { self.filter.limit() };
-        for matching in self.in_order(self.matching(blocks, ids)).chunks(JOINED_MAX) {
+        let matching = self.matching(blocks, ids);
+        for matching in self.in_order(matching).chunks(JOINED_MAX) {
             let mut parts = self.parts(blocks, matching);
             for id in matching {
                 let joined = parts.remove(id).and_then(|parts| join(*id, &parts));
@@ -136,27 +130,18 @@ impl<'a> JournalSearch<'a> {
     }
 
     /// The messages with a head that matches.
-    fn matching(&self, blocks: &[Row], ids: &RangeInclusive<MessageId>) -> BTreeSet<MessageId> {
-        let (filter, mut found, mut lower) = (self.filter, BTreeSet::new(), Vec::new());
+    fn matching(&mut self, blocks: &[Row], ids: &RangeInclusive<MessageId>) -> BTreeSet<MessageId> {
+        let filter = self.filter;
+        let mut found = BTreeSet::new();
         let ended = filter.end.as_ref().map(|end| self.ended(blocks, end));
         if ended.as_ref().is_some_and(BTreeSet::is_empty) {
             return found;
         }
         for block in blocks {
             for item in items(&unpack(block.value())).filter(|item| item.step == 0 && ids.contains(&item.id)) {
-                lower.clear();
-                lower.extend(item.json.iter().map(u8::to_ascii_lowercase));
-                let is_encoded = || memmem::find(&lower, b"=?").is_some();
-                let may_have = |(word, needle): (&AnyPart, &Finder<'_>)| {
-                    let devices = &word.text.by_last_name;
-                    needle.find(&lower).is_some()
-                        || word.is_for_subjects && is_encoded()
-                        || !devices.is_empty() && client_ip(&lower).is_none_or(|ip| devices.contains(&ip))
-                };
                 if (filter.ids.is_empty() || filter.ids.contains(&item.id))
                     && ended.as_ref().is_none_or(|ended| ended.contains(&item.id))
-                    && (self.needle.find(&lower).is_some() || filter.subject.is_some() && is_encoded())
-                    && filter.words.iter().zip(&self.word_needles).all(may_have)
+                    && self.prefilter.may_match(item.json)
                     && serde_json::from_slice(item.json).is_ok_and(|head| filter.matches(item.id, &head))
                 {
                     found.insert(item.id);
@@ -198,13 +183,6 @@ impl<'a> JournalSearch<'a> {
     fn in_order<T>(&self, sorted: BTreeSet<T>) -> Vec<T> {
         if self.events_in.is_some() { sorted.into_iter().collect() } else { sorted.into_iter().rev().collect() }
     }
-}
-
-/// Reads the device's address from a head, without parsing the rest.
-fn client_ip(json: &[u8]) -> Option<IpAddr> {
-    const NAME: &[u8] = br#""client_ip":""#;
-    let value = json.get(memmem::find(json, NAME)? + NAME.len()..)?.split(|byte| *byte == b'"').next()?;
-    Some(str::from_utf8(value).ok()?.parse::<IpAddr>().ok()?.to_canonical())
 }
 
 /// The node that accepted a message has its head, and the last node that took it over has its status.

@@ -12,6 +12,7 @@ pub(super) mod failed;
 mod failed_tests;
 mod filter;
 pub(super) mod journal_search;
+pub(super) mod prefilter;
 pub(super) mod query;
 pub(super) mod readdress;
 mod resend;

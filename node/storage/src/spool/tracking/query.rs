@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use posthouse_runtime::shutdown::run_blocking;
 use rocksdb::{Direction, IteratorMode, ReadOptions};
 
+use super::prefilter::Prefilter;
 use super::{TrackingHead, TrackingStep};
 use crate::spool::db::store::{ID_BYTES, Store, TRACKING, id_of, key};
 use crate::spool::{MessageId, Spool, SpoolError, TrackingFilter, TrackingRecord};
@@ -147,6 +148,7 @@ impl Store {
             options.set_iterate_upper_bound(key(end));
         }
         let (mut found, mut rows) = (Vec::new(), 0);
+        let mut prefilter = Prefilter::new(filter);
         // The scan runs backwards, so the steps of a message come before its head.
         let mut steps = Vec::new();
         for item in self.db.iterator_cf_opt(&family, options, IteratorMode::End) {
@@ -158,7 +160,8 @@ impl Store {
             let steps = std::mem::take(&mut steps);
             let Some(id) = id_of(&stored) else { continue };
             // Entries of a newer version that do not parse here are left out.
-            if let Ok(head) = serde_json::from_slice::<TrackingHead<'_>>(&value)
+            if prefilter.may_match(&value)
+                && let Ok(head) = serde_json::from_slice::<TrackingHead<'_>>(&value)
                 && filter.matches(id, &head)
             {
                 let steps = steps.iter().rev().filter_map(|step| serde_json::from_slice::<TrackingStep>(step).ok());
@@ -200,6 +203,7 @@ impl Store {
         let start = key(MessageId(first));
         let mut current: Option<(MessageId, TrackingHead<'_>, Vec<TrackingStep>)> = None;
         let (mut scanned, mut rows) = (0, 0);
+        let mut prefilter = Prefilter::new(filter);
         // Adds a message and returns whether the page is full.
         let mut add = |page: &mut TrackingPage, (id, head, steps): (MessageId, TrackingHead<'_>, Vec<TrackingStep>)| {
             let mut record = self.tracked(id, head, steps);
@@ -229,7 +233,8 @@ impl Store {
                 return Ok(page);
             }
             scanned += 1;
-            if let Ok(head) = serde_json::from_slice::<TrackingHead<'_>>(&value)
+            if prefilter.may_match(&value)
+                && let Ok(head) = serde_json::from_slice::<TrackingHead<'_>>(&value)
                 && filter.matches(id, &head)
             {
                 current = Some((id, head, Vec::new()));
