@@ -222,6 +222,7 @@ fn ask(ctl: &Ctl, messages: u64) {
         &["summary"][..],
         &["summary", "--error", "connect"],
         &["list"],
+        &["list", "--error", "greylisted"],
         &["list", "--rcpt", &recipient],
         &["shape", "--by", "error"],
     ] {

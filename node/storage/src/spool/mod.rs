@@ -46,6 +46,7 @@ pub use db::record::{
     FIRST_EPOCH, Held, MessageRecord, NewMessage, Parent, RECORD_FORMAT, REPLY_BYTES_MAX, Recipient, RecipientState,
     Redirect,
 };
+pub use db::record_scan::StoredRecord;
 pub use db::space::SpaceNeeds;
 pub use dry_run::DryRun;
 pub use error::SpoolError;

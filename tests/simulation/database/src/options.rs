@@ -53,7 +53,7 @@ pub struct ReadOptions {
     pub(crate) upper_bound: Option<Vec<u8>>,
     pub(crate) ignores_checksums: bool,
 }
-without_effect!(ReadOptions: fill_cache(bool), set_readahead_size(usize));
+without_effect!(ReadOptions: fill_cache(bool), set_max_skippable_internal_keys(u64), set_readahead_size(usize));
 
 impl ReadOptions {
     pub fn set_iterate_lower_bound(&mut self, key: impl Into<Vec<u8>>) {

@@ -7,6 +7,7 @@ use posthouse_storage::spool::{CopyMark, MessageId};
 
 use super::QueueIndex;
 use super::entry::IndexEntry;
+use crate::queue::operator::record_reader::RecordParts;
 use crate::queue::operator::search::FoundMessage;
 use crate::queue::{MessageState, QueueFilter};
 
@@ -79,7 +80,7 @@ impl QueueIndex {
             return None;
         }
         let due_ms = entry.parts.iter().map(|part| part.due_ms).min().unwrap_or(0);
-        Some(FoundMessage { id, size: entry.size, state, due_ms, domains, record: None })
+        Some(FoundMessage { id, size: entry.size, state, due_ms, domains, record: RecordParts::default() })
     }
 
     pub(in crate::queue) fn state_of(&self, id: MessageId) -> Option<MessageState> {

@@ -2,7 +2,7 @@
 
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_smtp::mail::{AddressFilter, Domain};
-use posthouse_storage::spool::{MessageId, MessageRecord, TrackingFilter, TrackingStatus};
+use posthouse_storage::spool::{MessageId, TrackingFilter, TrackingStatus};
 
 use crate::queue::MessageState;
 
@@ -63,14 +63,14 @@ impl QueueFilter {
         self.recipient.is_some() || self.status.is_some() || texts.iter().any(|text| text.is_some())
     }
 
-    /// Decides by records what the index could not decide.
-    pub(super) fn record_test(&self) -> impl Fn(&MessageRecord) -> bool {
-        let conditions = self.conditions();
-        move |record| {
-            !(self.needs_records() || self.state == Some(MessageState::Kept))
-                || (conditions.matches_record(record, "")
-                    && self.status.is_none_or(|wanted| wanted == TrackingStatus::of(record)))
-        }
+    /// Whether the last replies in a record do not suffice. An error counts only for the recipients in `domain`, and the
+    /// record has a more exact time than the id.
+    pub(super) fn needs_whole_records(&self) -> bool {
+        let has_time = self.accepted_before_ms.is_some() || self.accepted_since_ms.is_some();
+        let without_error = Self { error: None, ..self.clone() };
+        self.state == Some(MessageState::Kept)
+            || without_error.needs_records()
+            || self.error.is_some() && (self.domain.is_some() || has_time)
     }
 
     /// Whether there are conditions about recipients: then a change applies to matching recipients only.

@@ -8,6 +8,7 @@ use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::dsn::DSN_HEADER_BYTES_MAX;
 use posthouse_storage::spool::{MessageId, MessageRecord};
 
+use super::record_reader::RecordNeed;
 use super::search::{FoundMessage, QueueSpan, Search};
 use crate::queue::handle::QueueHandle;
 use crate::queue::{MessageState, QueueError, QueueFilter};
@@ -110,15 +111,16 @@ impl QueueHandle {
         self.wait_until_loaded(filter).await?;
         let mut listed = QueueList::default();
         let mut search = Search::new(filter, QueueSpan::WHOLE);
-        search.with_records = limit > 0;
+        let need = |listed: usize| if listed < limit { RecordNeed::Whole } else { RecordNeed::Nothing };
+        search.need = need(0);
         while let Some(page) = self.next_page(&mut search).await? {
             for found in page {
                 listed.matched += 1;
-                if let (true, Some(record)) = (listed.messages.len() < limit, &found.record) {
+                if let (true, Some(record)) = (listed.messages.len() < limit, &found.record.whole) {
                     listed.messages.push(self.listed(&found, record));
                 }
             }
-            search.with_records = listed.messages.len() < limit;
+            search.need = need(listed.messages.len());
         }
         Ok(listed)
     }
@@ -137,10 +139,10 @@ impl QueueHandle {
         self.wait_until_loaded(filter).await?;
         let (mut messages, mut recipients) = (Vec::new(), 0);
         let mut search = Search::new(filter, span);
-        search.with_records = true;
+        search.need = RecordNeed::Whole;
         while let Some(page) = self.next_page(&mut search).await? {
             for found in page {
-                let Some(record) = &found.record else { continue };
+                let Some(record) = &found.record.whole else { continue };
                 let message = self.listed(&found, record);
                 // A message may have thousands of recipients.
                 recipients += message.recipients.len();

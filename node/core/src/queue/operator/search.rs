@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use posthouse_smtp::mail::Domain;
 use posthouse_storage::spool::{MessageId, MessageRecord, SpoolError};
 
+use super::listing::last_error;
+use super::record_reader::{RecordNeed, RecordParts, RecordReader};
 use crate::queue::handle::QueueHandle;
 use crate::queue::{MessageState, QueueError, QueueFilter};
 
@@ -56,14 +58,12 @@ pub(in crate::queue) struct FoundMessage {
     pub(in crate::queue) state: MessageState,
     pub(in crate::queue) due_ms: i64,
     pub(in crate::queue) domains: Vec<Arc<Domain>>,
-    /// Only if the search reads records.
-    pub(in crate::queue) record: Option<Box<MessageRecord>>,
+    pub(in crate::queue) record: RecordParts,
 }
 
 pub(in crate::queue) struct Search<'a> {
     pub(in crate::queue) filter: &'a QueueFilter,
-    /// Read the records, even if the filter does not need them.
-    pub(super) with_records: bool,
+    pub(super) need: RecordNeed,
     /// The last message scanned; `None` at the end of the queue.
     pub(in crate::queue) after: Option<MessageId>,
     done: bool,
@@ -73,7 +73,7 @@ pub(in crate::queue) struct Search<'a> {
 
 impl<'a> Search<'a> {
     pub(in crate::queue) fn new(filter: &'a QueueFilter, span: QueueSpan) -> Self {
-        Self { filter, with_records: false, after: span.after, done: false, span, began: Instant::now() }
+        Self { filter, need: RecordNeed::Nothing, after: span.after, done: false, span, began: Instant::now() }
     }
 
     /// Whether the answer, with `rows` so far, ends with this page though the queue goes on.
@@ -116,21 +116,21 @@ impl QueueHandle {
         let (found, next) = self.index().page(search.filter, search.after, PAGE_MESSAGES_MAX, PAGE_SCAN_MAX);
         search.done = next.is_none();
         search.after = next;
-        if !search.with_records && !search.filter.needs_records() {
+        if search.need == RecordNeed::Nothing && !search.filter.needs_records() {
             // Nothing else here awaits: without this a long search would block the thread and could not be cancelled.
             tokio::task::yield_now().await;
             return Ok(Some(found));
         }
-        let records = self.spool().records(found.iter().map(|found| found.id).collect()).await?;
-        // Both are in the order of ids. A record is missing if its message has left the queue meanwhile.
+        let mut reader = RecordReader::new(search.filter, search.need);
+        let ids = found.iter().map(|found| found.id).collect();
+        let records = self.spool().scan_records(ids, move |stored| reader.read(stored)).await?;
+        // Both are in the order of ids. A record is missing if it does not match, or has left the queue meanwhile.
         let mut records = records.into_iter().peekable();
-        let with_record = found.into_iter().filter_map(|mut found| {
-            let record = records.next_if(|record| record.id == found.id)?;
-            found.record = Some(Box::new(record));
-            Some(found)
-        });
-        let matches = search.filter.record_test();
-        Ok(Some(with_record.filter(|found| found.record.as_deref().is_some_and(&matches)).collect()))
+        let with_record = |found: FoundMessage| {
+            let (_, record) = records.next_if(|(id, _)| *id == found.id)?;
+            Some(FoundMessage { record, ..found })
+        };
+        Ok(Some(found.into_iter().filter_map(with_record).collect()))
     }
 
     /// As [`Self::next_page`], among the messages that have failed. The index does not have them.
@@ -148,10 +148,12 @@ impl QueueHandle {
                 state: MessageState::Kept,
                 due_ms: 0,
                 domains: domains.into_iter().collect(),
-                record: Some(Box::new(record)),
+                record: RecordParts { last_error: last_error(&record), whole: Some(Box::new(record)) },
             }
         };
-        Ok(self.spool().records(ids).await?.into_iter().filter(search.filter.record_test()).map(found).collect())
+        let mut reader = RecordReader::new(search.filter, RecordNeed::Whole);
+        let records = self.spool().scan_records(ids, move |stored| reader.read(stored)?.whole).await?;
+        Ok(records.into_iter().map(|(_, record)| found(*record)).collect())
     }
 
     /// Groups messages by the recipient domains that `filter` names; none if it names no recipients. Redirects work by

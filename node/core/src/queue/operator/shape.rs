@@ -8,6 +8,7 @@ use posthouse_smtp::smtp::client::Cause;
 use posthouse_storage::spool::MessageId;
 
 use super::listing::last_error;
+use super::record_reader::RecordNeed;
 use super::search::{PAGE_MESSAGES_MAX, QueueSpan, Search};
 use crate::queue::handle::QueueHandle;
 use crate::queue::manager::route;
@@ -80,7 +81,7 @@ impl QueueHandle {
         self.wait_until_loaded(filter).await?;
         let (mut messages, mut rows) = (0, BTreeMap::<String, (ShapeRow, MessageId)>::new());
         let mut search = Search::new(filter, span);
-        search.with_records = by == ShapeBy::Error;
+        search.need = if by == ShapeBy::Error { RecordNeed::LastError } else { RecordNeed::Nothing };
         while let Some(page) = self.next_page(&mut search).await? {
             let view = Arc::clone(&self.shared().deps.view.borrow());
             let (now, index) = (now_ms(), self.index());
@@ -89,6 +90,7 @@ impl QueueHandle {
                 let origin = || {
                     message
                         .record
+                        .whole
                         .as_ref()
                         .map(|record| (&record.reverse_path, record.connector.as_str()))
                         .or_else(|| index.origin(message.id))
@@ -105,13 +107,13 @@ impl QueueHandle {
                     ShapeBy::Sender => origin().map(|(from, _)| from.to_string()).into_iter().collect(),
                     ShapeBy::Error => {
                         let lacks_lease = |copy| !(self.shared().deps.has_lease)(copy);
-                        let error = |record| match index.copy_mark(message.id).is_some_and(lacks_lease) {
-                            true => Cause::AwaitsQuorum.to_string(),
-                            false => {
-                                index.obstacle(message.id, now).map_or_else(|| last_error(record), |found| found.reason)
-                            }
+                        let error = if index.copy_mark(message.id).is_some_and(lacks_lease) {
+                            Cause::AwaitsQuorum.to_string()
+                        } else {
+                            let obstacle = index.obstacle(message.id, now);
+                            obstacle.map_or_else(|| message.record.last_error.clone(), |found| found.reason)
                         };
-                        message.record.as_deref().into_iter().map(error).collect()
+                        vec![error]
                     }
                 };
                 for key in keys {

@@ -21,6 +21,8 @@ async fn each_filter_selects_exactly_its_messages() {
         new.original_sender = (index == 1).then(|| "root@printer17".parse().unwrap());
         (new.source_addr, new.user) = (source.parse().unwrap(), user.map(str::to_owned));
         new.connector = format!("c{index}");
+        new.subject = ["Scan", "=?utf-8?Q?Pr=C3=BCfung?=", "Invoice"][index].to_owned();
+        new.message_id = format!("<m{index}@corp.example>");
         ids.push(test.put_new(MESSAGE, new).await);
     }
     wait("all wait", || test.queue.index().count(MessageState::Retry) == 3).await;
@@ -56,6 +58,11 @@ async fn each_filter_selects_exactly_its_messages() {
         (QueueFilter { state: Some(MessageState::Retry), ..none() }, vec![a, b, c]),
         (QueueFilter { error: text("greylisted"), ..none() }, vec![a, b, c]),
         (QueueFilter { error: text("no such user"), ..none() }, vec![]),
+        (QueueFilter { subject: text("PRÜF"), ..none() }, vec![b]),
+        (QueueFilter { subject: text("voice"), error: text("GREYLISTED"), ..none() }, vec![c]),
+        (QueueFilter { message_id: text("m0@corp.example"), ..none() }, vec![a]),
+        (QueueFilter { status: Some(TrackingStatus::Deferred), ..none() }, vec![a, b, c]),
+        (QueueFilter { status: Some(TrackingStatus::Queued), error: text("greylisted"), ..none() }, vec![]),
         (
             QueueFilter {
                 error: text("greylisted"),

@@ -7,6 +7,7 @@ pub(super) mod reader;
 pub(super) mod recent_cache;
 pub(super) mod record;
 pub(super) mod record_overlay;
+pub(super) mod record_scan;
 pub(super) mod space;
 pub(super) mod store;
 pub(super) mod wal_prealloc;

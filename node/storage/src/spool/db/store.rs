@@ -291,7 +291,7 @@ impl Store {
         others.is_empty() || others.iter().any(is_there)
     }
 
-    fn read_error(&self, id: MessageId, error: &rocksdb::Error) -> SpoolError {
+    pub(super) fn read_error(&self, id: MessageId, error: &rocksdb::Error) -> SpoolError {
         match error.kind() {
             rocksdb::ErrorKind::Corruption => SpoolError::Damaged { id, reason: error.to_string() },
             _ => self.fail(error.as_ref()),

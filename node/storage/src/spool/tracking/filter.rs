@@ -85,7 +85,8 @@ impl TrackingFilter {
     }
 
     /// Whether a reply meets the condition about errors.
-    pub(super) fn matches_error(&self, reply: &str) -> bool {
+    #[must_use]
+    pub fn matches_error(&self, reply: &str) -> bool {
         self.error.as_ref().is_none_or(|part| reply.to_lowercase().contains(part))
     }
 
