@@ -13,7 +13,9 @@ use posthouse_core::records::devices::{Devices, LastMessage};
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::AddressFilter;
 use posthouse_storage::journal::{DAY_MS, HOUR_MS, Head, JournalStore, Kind};
-use posthouse_storage::spool::{JournalSearch, MessageId, TrackingBlocks, TrackingFilter, TrackingItem};
+use posthouse_storage::spool::{
+    JournalSearch, MessageId, TrackingBlocks, TrackingFilter, TrackingItem, index_tracking,
+};
 use posthouse_storage::sums::{Count, Counts, Dimension, Pages, Reports, Sums};
 
 const DAYS: i64 = 396;
@@ -59,10 +61,26 @@ fn main() {
     let any = TrackingFilter::default;
     compare("the newest 100", &sites, |site| site.search(&any(), 100));
     compare("one id", &sites, |site| site.search(&TrackingFilter { ids: vec![site.id(7)], ..any() }, 1));
-    let recipient = AddressFilter::recipient("person7@partner.example").ok();
-    compare("one recipient, through all", &sites, |site| {
-        site.search(&TrackingFilter { recipient: recipient.clone(), ..any() }, 1)
-    });
+    let recipient = TrackingFilter { recipient: AddressFilter::recipient("person7@partner.example").ok(), ..any() };
+    for site in &sites {
+        let began = Instant::now();
+        site.search(&recipient, 1);
+        let searched = began.elapsed();
+        for journal in site.store.replicas().into_keys() {
+            while index_tracking(&site.store, journal).unwrap() {}
+        }
+        let indexed = began.elapsed() - searched;
+        println!("  {}: one recipient without an index {searched:.1?}; the index takes {indexed:.1?}", site.size);
+    }
+    compare("one recipient, through all", &sites, |site| site.search(&recipient, 1));
+    let sender = AddressFilter::sender("unknown@corp.example").ok();
+    for (what, filter) in [
+        ("an unknown sender", TrackingFilter { sender, ..any() }),
+        ("an unknown Message-ID", TrackingFilter { message_id: Some("<7@corp.example>".to_owned()), ..any() }),
+        ("an unknown subject", TrackingFilter { subject: Some("invoice".to_owned()), ..any() }),
+    ] {
+        compare(what, &sites, |site| site.search(&filter, 0));
+    }
 }
 
 fn compare(what: &str, [tenth, whole]: &[Site; 2], work: impl Fn(&Site)) {

@@ -4,15 +4,18 @@
 //! earlier entry with the same key in the same journal, so an entry that arrives twice does no harm. No decision about
 //! mail reads a journal. The functions of [`JournalStore`] block.
 
+mod bloom;
 mod gaps;
 mod head;
 mod retention;
+mod search_index;
 mod store;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use bloom::{BloomFilter, Term};
 pub use gaps::{Gap, GapCause, Tail, find_gaps};
 pub use head::{Deleted, Head, Replica};
 pub use retention::{Doomed, Retention};

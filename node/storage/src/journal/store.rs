@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use posthouse_runtime::system::small_in_simulation;
@@ -22,6 +22,7 @@ pub(super) const ORDER: &str = "order";
 /// What no other node gets. The first byte of a key is one of the following.
 pub(super) const LOCAL: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 const CLUSTER: u8 = b'c';
+pub(super) const FILTER: u8 = b'f';
 const LAST_OWN: u8 = b'o';
 pub(super) const REPLICA: u8 = b'r';
 pub(super) const STAMP: u8 = b's';
@@ -40,9 +41,14 @@ pub struct JournalStore {
     changes: AtomicU64,
     /// Bytes that the cache of reports may still take.
     pub(crate) cache_room: AtomicU64,
+    /// A search has met many entries that the search index lacks.
+    pub(super) is_index_wanted: AtomicBool,
 }
 
-type KeyAndValue = (Box<[u8]>, Box<[u8]>);
+pub(super) type KeyAndValue = (Box<[u8]>, Box<[u8]>);
+
+/// Number, kind and key of an entry.
+pub(super) type Listed = (u64, Kind, Vec<u8>);
 
 /// A stored entry.
 pub struct Row {
@@ -93,7 +99,13 @@ impl JournalStore {
         family.set_target_file_size_base(2 * memtable_bytes);
         let families = [LOCAL, TRACKING, ENTRIES, ORDER].map(|name| ColumnFamilyDescriptor::new(name, family.clone()));
         let db = DBWithThreadMode::open_cf_descriptors(&options, dir, families)?;
-        let store = Self { db, replicas: Mutex::default(), changes: AtomicU64::new(0), cache_room: AtomicU64::new(0) };
+        let store = Self {
+            db,
+            replicas: Mutex::default(),
+            changes: AtomicU64::new(0),
+            cache_room: AtomicU64::new(0),
+            is_index_wanted: AtomicBool::new(false),
+        };
         match store.db.get([CLUSTER])? {
             Some(known) if known != cluster_id.as_bytes() => return Err(JournalError::OtherCluster),
             Some(_) => {}
@@ -177,23 +189,34 @@ impl JournalStore {
         // The head is read before the entries and the deletions after them, so that neither claims too much.
         let Some(before) = self.replica(id) else { return Ok(None) };
         let (mut entries, mut last, mut next) = (Vec::new(), after, None);
-        for item in self.range(ORDER, order_key(id, after.saturating_add(1))..order_key(id, u64::MAX), false)? {
-            let (place, key) = item?;
+        for item in self.ordered(id, after.saturating_add(1)..u64::MAX)? {
+            let (number, kind, key) = item?;
             if *room == 0 {
                 next = Some(last);
                 break;
             }
-            last = place.last_chunk().map_or(last, |number| u64::from_be_bytes(*number));
-            let Some((kind, key)) = key.split_first() else { continue };
-            if let Some(row) = self.get(Kind(*kind), key, id)? {
+            last = number;
+            if let Some(row) = self.get(kind, &key, id)? {
                 *room = room.saturating_sub(row.bytes() as usize);
-                let entry =
-                    Entry { kind: Kind(*kind), key: key.to_vec(), at_ms: row.at_ms, value: row.value().to_vec() };
-                entries.push((row.number, entry));
+                entries.push((row.number, Entry { kind, key, at_ms: row.at_ms, value: row.value().to_vec() }));
             }
         }
         let source = Replica { head: before.head.clone(), ..self.replica_of(&before.head) };
         Ok(Some(Part { source, entries, next }))
+    }
+
+    /// The entries of a journal, without their values.
+    pub(super) fn ordered(
+        &self,
+        id: JournalId,
+        numbers: Range<u64>,
+    ) -> Result<impl Iterator<Item = Result<Listed, JournalError>> + use<'_>, JournalError> {
+        let parse = |(place, key): KeyAndValue| {
+            let (kind, key) = key.split_first()?;
+            Some((u64::from_be_bytes(*place.last_chunk()?), Kind(*kind), key.to_vec()))
+        };
+        let items = self.range(ORDER, order_key(id, numbers.start)..order_key(id, numbers.end), false)?;
+        Ok(items.filter_map(move |item| item.map(parse).transpose()))
     }
 
     pub fn get(&self, kind: Kind, key: &[u8], journal: JournalId) -> Result<Option<Row>, JournalError> {
@@ -331,7 +354,7 @@ impl JournalStore {
             .map_or_else(|| Replica { head: head.unfetched(), ..Replica::default() }, Arc::unwrap_or_clone)
     }
 
-    fn range(
+    pub(super) fn range(
         &self,
         family: &str,
         keys: Range<Vec<u8>>,

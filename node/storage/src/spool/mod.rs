@@ -64,6 +64,7 @@ pub use tracking::prefilter::Prefilter;
 pub use tracking::query::{Tracking, TrackingPage};
 pub use tracking::readdress::{ResendOrder, with_author_of_today};
 pub use tracking::retained::{RESENDS_MAX, RetainedPage, RetainedPosition, RetentionLimits};
+pub use tracking::terms::index_tracking;
 pub use tracking::{
     AnyPart, DevicePart, EVENTS_PER_MESSAGE_MAX, IdTest, RecipientEnd, TRACKING_RECORDS_MAX, TrackingEvent,
     TrackingEventKind, TrackingFilter, TrackingLimits, TrackingRecord, TrackingStatus,

@@ -139,6 +139,7 @@ impl Journal {
         scope.spawn_until_ended(pull::follow_members(Arc::clone(&journal), scope.clone()));
         scope.spawn_until_ended(upkeep::prune(Arc::clone(&journal)));
         scope.spawn_until_ended(upkeep::refill(Arc::clone(&journal)));
+        scope.spawn_until_ended(upkeep::keep_search_index(Arc::clone(&journal)));
         scope.spawn_until_ended(upkeep::prepare_reports(Arc::clone(&journal)));
         journal
     }

@@ -1,4 +1,4 @@
-//! Work in the background: deleting, the refill of tracking from the spool, and the cache of reports.
+//! Work in the background: deleting, the refill of tracking from the spool, the search index, and the cache of reports.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use posthouse_policy::state::Feature;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_runtime::tick::tick;
-use posthouse_storage::journal::{GapCause, JournalError, Kind, Row};
-use posthouse_storage::spool::MessageId;
+use posthouse_storage::journal::{GapCause, JournalError, JournalStore, Kind, Row};
+use posthouse_storage::spool::{MessageId, index_tracking};
 use posthouse_storage::sums::{Dimension, Reports};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -179,6 +179,33 @@ async fn refill_once(journal: &Arc<Journal>) -> Option<()> {
         writer.append(&[])
     });
     finish.await.ok()
+}
+
+/// Extends the search index when a search has asked for that, so that mail alone never pays for the index.
+pub(super) async fn keep_search_index(journal: Arc<Journal>) {
+    for round in 1_u64.. {
+        tick(INTERVAL).await;
+        // Without the index, searches are only slower.
+        if journal.opened().is_ok_and(|(store, _)| store.take_wish_for_index()) {
+            let _ = extend_search_index(&journal).await;
+        }
+        if round % 600 == 70 {
+            let _ = journal.read(JournalStore::sweep_index).await;
+        }
+    }
+}
+
+async fn extend_search_index(journal: &Journal) -> Result<(), JournalError> {
+    let replicas = journal.opened()?.0.replicas();
+    for id in replicas.into_keys() {
+        let mut has_more = true;
+        while has_more && journal.shortage(0) == 0 {
+            let began = Instant::now();
+            has_more = journal.read(move |store| index_tracking(store, id)).await?;
+            sleep(began.elapsed().min(INTERVAL)).await;
+        }
+    }
+    Ok(())
 }
 
 /// Builds the tables of past days and months before a report needs them, and deletes the invalid tables.

@@ -206,10 +206,7 @@ impl AnyPart {
 
     /// A `Message-ID` matches only as a whole, because a short word is in many of them by chance.
     fn is_in_head(&self, head: &TrackingHead<'_>) -> bool {
-        let addresses = head.recipients.iter().chain(&*head.original_recipients).chain(&*head.discarded);
-        let addresses = addresses.chain([&head.sender]).chain(&head.original_sender).map(String::as_str);
-        let names = addresses.chain([&*head.header_sender, &*head.connector]).chain(head.user.as_deref());
-        self.is_in(head.client_ip, &head.helo, &head.subject, names)
+        self.is_in(head.client_ip, &head.helo, &head.subject, head.names())
             || self.text.part.contains('@') && bare(&head.message_id).eq_ignore_ascii_case(bare(&self.text.part))
     }
 
@@ -272,7 +269,7 @@ fn is_at(address: &str, wanted: &Domain) -> bool {
     address.rsplit_once('@').is_some_and(|(_, domain)| domain == wanted.as_str())
 }
 
-fn bare(message_id: &str) -> &str {
+pub(super) fn bare(message_id: &str) -> &str {
     message_id.trim().trim_start_matches('<').trim_end_matches('>')
 }
 

@@ -10,6 +10,7 @@ use memchr::memmem::Finder;
 use super::blocks::{items, second_of, unpack};
 use super::prefilter::Prefilter;
 use super::query::{ARRIVAL_MAX_MS, EXPORT_PAGE_MESSAGES, IDS_AHEAD_MAX_MS, PAGE_ROWS_MAX, PAGE_TIME};
+use super::terms::WantedTerms;
 use super::{
     RecipientEnd, TrackingEventKind, TrackingFilter, TrackingHead, TrackingRecord, TrackingStatus, TrackingStep,
 };
@@ -76,13 +77,9 @@ impl<'a> JournalSearch<'a> {
     }
 
     fn run(mut self, ids: RangeInclusive<MessageId>) -> Result<TrackingPage, JournalError> {
-        let named: BTreeSet<i64> =
-            self.filter.ids.iter().filter(|id| ids.contains(id)).map(|id| second_of(*id)).collect();
-        let mut spans: Vec<_> = self.in_order(named).into_iter().map(|second| (second, second)).collect();
-        if self.filter.ids.is_empty() {
-            spans.push((second_of(*ids.start()), second_of(*ids.end())));
-        }
-        for (first, last) in spans {
+        let times = self.times(&ids)?;
+        self.began = Instant::now();
+        for (first, last) in self.in_order(times).into_iter().map(RangeInclusive::into_inner) {
             let mut blocks: Vec<Row> = Vec::new();
             for row in self.store.scan(Kind::TRACKING, (&time_key(first), &time_key(last)), self.events_in.is_none())? {
                 let row = row?;
@@ -98,6 +95,20 @@ impl<'a> JournalSearch<'a> {
             }
         }
         Ok(self.page)
+    }
+
+    /// The seconds in which messages can match, oldest first.
+    fn times(&self, ids: &RangeInclusive<MessageId>) -> Result<Vec<RangeInclusive<i64>>, JournalError> {
+        if !self.filter.ids.is_empty() {
+            let named: BTreeSet<i64> =
+                self.filter.ids.iter().filter(|id| ids.contains(id)).map(|id| second_of(*id)).collect();
+            return Ok(named.into_iter().map(|second| second..=second).collect());
+        }
+        let period = second_of(*ids.start())..=second_of(*ids.end());
+        match WantedTerms::of(self.filter) {
+            Some(terms) => self.store.times_to_search(period, |filter| terms.may_be_in(filter)),
+            None => Ok(vec![period]),
+        }
     }
 
     /// Adds the matching messages of one second. Returns whether the page ends.
@@ -180,7 +191,7 @@ impl<'a> JournalSearch<'a> {
         found
     }
 
-    fn in_order<T>(&self, sorted: BTreeSet<T>) -> Vec<T> {
+    fn in_order<T>(&self, sorted: impl IntoIterator<Item = T, IntoIter: DoubleEndedIterator>) -> Vec<T> {
         if self.events_in.is_some() { sorted.into_iter().collect() } else { sorted.into_iter().rev().collect() }
     }
 }

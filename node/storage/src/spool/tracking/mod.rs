@@ -20,6 +20,9 @@ pub(super) mod retained;
 #[cfg(test)]
 mod retained_tests;
 #[cfg(test)]
+mod search_tests;
+pub(super) mod terms;
+#[cfg(test)]
 mod tests;
 
 use std::borrow::Cow;
@@ -348,6 +351,17 @@ impl<'a> TrackingHead<'a> {
                 .filter(|held| held.at_ms == record.received_at_ms)
                 .map(|held| (&held.by).into()),
         }
+    }
+
+    /// The sender and the recipients, also as the device gave them.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &str> {
+        let recipients = self.recipients.iter().chain(&*self.original_recipients).chain(&*self.discarded);
+        recipients.chain([&self.sender]).chain(&self.original_sender).map(String::as_str)
+    }
+
+    /// The addresses, and the other names in which a word is looked for.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.addresses().chain([&*self.header_sender, &*self.connector]).chain(self.user.as_deref())
     }
 
     /// Combines the head with the later steps, in order.
