@@ -15,6 +15,8 @@ use crate::queue::{MessageState, QueueError, QueueFilter};
 
 /// Messages of one page at most; their records are read together.
 pub(super) const PAGE_MESSAGES_MAX: usize = 512;
+/// The same after the first page, if no whole record is kept. On a busy node each page waits milliseconds for a worker.
+const LONG_PAGE_MESSAGES_MAX: usize = 4 * PAGE_MESSAGES_MAX;
 /// Messages scanned for one page at most. Bounds how long the index stays locked.
 pub(in crate::queue) const PAGE_SCAN_MAX: usize = 20_000;
 
@@ -113,7 +115,9 @@ impl QueueHandle {
         if search.filter.state == Some(MessageState::Kept) {
             return self.next_kept(search).await.map(Some);
         }
-        let (found, next) = self.index().page(search.filter, search.after, PAGE_MESSAGES_MAX, PAGE_SCAN_MAX);
+        let is_long = search.after != search.span.after && search.need != RecordNeed::Whole;
+        let messages_max = if is_long { LONG_PAGE_MESSAGES_MAX } else { PAGE_MESSAGES_MAX };
+        let (found, next) = self.index().page(search.filter, search.after, messages_max, PAGE_SCAN_MAX);
         search.done = next.is_none();
         search.after = next;
         if search.need == RecordNeed::Nothing && !search.filter.needs_records() {
