@@ -3,26 +3,34 @@
 
 use std::hash::{BuildHasher, RandomState};
 
+use hashbrown::HashTable;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-const SLOTS_MIN: usize = 8;
-
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Names {
-    /// All names, one after the other.
-    bytes: Vec<u8>,
-    /// Where each of them ends.
-    ends: Vec<usize>,
-    /// A hash table with linear probing, at most a quarter full. A slot has a number plus one, or zero.
-    slots: Vec<u32>,
+    list: NameList,
+    numbers: HashTable<usize>,
     /// Random, because clients choose the names.
     seed: u64,
 }
 
+#[derive(Debug, Default)]
+struct NameList {
+    /// All names, one after the other.
+    bytes: Vec<u8>,
+    /// Where each of them ends.
+    ends: Vec<usize>,
+}
+
+impl Default for Names {
+    fn default() -> Self {
+        Self { list: NameList::default(), numbers: HashTable::new(), seed: RandomState::new().hash_one(()) }
+    }
+}
+
 impl Names {
     pub(super) fn get(&self, number: usize) -> Option<&[u8]> {
-        let start = if number == 0 { 0 } else { *self.ends.get(number - 1)? };
-        self.bytes.get(start..*self.ends.get(number)?)
+        self.list.get(number)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
@@ -31,37 +39,26 @@ impl Names {
 
     /// The number of a name; `None` if it is new and there are `names_max` names.
     pub(super) fn find_or_add(&mut self, name: &[u8], names_max: usize) -> Option<usize> {
-        if self.ends.len() >= self.slots.len() / 4 {
-            self.grow();
+        let Self { list, numbers, seed } = self;
+        let hash = |name: &[u8]| xxh3_64_with_seed(name, *seed);
+        if let Some(number) = numbers.find(hash(name), |number| list.get(*number) == Some(name)) {
+            return Some(*number);
         }
-        let slot = self.slot_of(name);
-        if self.slots[slot] == 0 {
-            if self.ends.len() >= names_max {
-                return None;
-            }
-            self.bytes.extend_from_slice(name);
-            self.ends.push(self.bytes.len());
-            self.slots[slot] = self.ends.len() as u32;
-        }
-        Some(self.slots[slot] as usize - 1)
-    }
 
-    /// The slot that has a name, or the free slot where it belongs.
-    fn slot_of(&self, name: &[u8]) -> usize {
-        let mask = self.slots.len() - 1;
-        let mut slot = xxh3_64_with_seed(name, self.seed) as usize & mask;
-        while self.slots[slot] != 0 && self.get(self.slots[slot] as usize - 1) != Some(name) {
-            slot = (slot + 1) & mask;
+        let number = list.ends.len();
+        if number >= names_max {
+            return None;
         }
-        slot
+        list.bytes.extend_from_slice(name);
+        list.ends.push(list.bytes.len());
+        numbers.insert_unique(hash(name), number, |number| hash(list.get(*number).unwrap_or_default()));
+        Some(number)
     }
+}
 
-    fn grow(&mut self) {
-        self.seed = RandomState::new().hash_one(());
-        self.slots = vec![0; (self.slots.len() * 4).max(SLOTS_MIN)];
-        for number in 0..self.ends.len() {
-            let slot = self.slot_of(self.get(number).unwrap_or_default());
-            self.slots[slot] = number as u32 + 1;
-        }
+impl NameList {
+    fn get(&self, number: usize) -> Option<&[u8]> {
+        let start = if number == 0 { 0 } else { *self.ends.get(number - 1)? };
+        self.bytes.get(start..*self.ends.get(number)?)
     }
 }
