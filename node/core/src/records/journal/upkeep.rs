@@ -24,6 +24,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 const SHED_BYTES_MIN: u64 = 256 << 10;
 /// Each search for old entries passes the tombstones of the entries before them.
 const TOMBSTONES_MAX: usize = 50_000;
+/// Work on the search index in ten minutes, unless a search asks for more. It covers some hundred messages a second.
+const INDEX_TIME: Duration = Duration::from_secs(1);
 
 /// Deletes by size each second, and by age each minute.
 pub(super) async fn prune(journal: Arc<Journal>) {
@@ -181,27 +183,30 @@ async fn refill_once(journal: &Arc<Journal>) -> Option<()> {
     finish.await.ok()
 }
 
-/// Extends the search index when a search has asked for that, so that mail alone never pays for the index.
+/// Extends the search index every ten minutes, for so short a time that a rush of mail hardly pays for it. After a search
+/// that has met many entries without a filter, the index catches up completely.
 pub(super) async fn keep_search_index(journal: Arc<Journal>) {
     for round in 1_u64.. {
         tick(INTERVAL).await;
         // Without the index, searches are only slower.
         if journal.opened().is_ok_and(|(store, _)| store.take_wish_for_index()) {
-            let _ = extend_search_index(&journal).await;
+            let _ = extend_search_index(&journal, Duration::MAX).await;
         }
         if round % 600 == 70 {
             let _ = journal.read(JournalStore::sweep_index).await;
+            let _ = extend_search_index(&journal, INDEX_TIME).await;
         }
     }
 }
 
-async fn extend_search_index(journal: &Journal) -> Result<(), JournalError> {
+async fn extend_search_index(journal: &Journal, mut time_left: Duration) -> Result<(), JournalError> {
     let replicas = journal.opened()?.0.replicas();
     for id in replicas.into_keys() {
         let mut has_more = true;
-        while has_more && journal.shortage(0) == 0 {
+        while has_more && !time_left.is_zero() && journal.shortage(0) == 0 {
             let began = Instant::now();
             has_more = journal.read(move |store| index_tracking(store, id)).await?;
+            time_left = time_left.saturating_sub(began.elapsed());
             sleep(began.elapsed().min(INTERVAL)).await;
         }
     }
