@@ -152,7 +152,9 @@ impl JournalStore {
                 if count > UNCOVERED_MAX {
                     return Ok(None);
                 }
-                if let (Kind::TRACKING, Some(time)) = (kind, key.first_chunk()) {
+                if kind == Kind::TRACKING
+                    && let Some(time) = key.first_chunk()
+                {
                     let at_ms = i64::from_be_bytes(*time);
                     times.push(at_ms..=at_ms);
                 }

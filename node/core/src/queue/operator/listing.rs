@@ -116,7 +116,9 @@ impl QueueHandle {
         while let Some(page) = self.next_page(&mut search).await? {
             for found in page {
                 listed.matched += 1;
-                if let (true, Some(record)) = (listed.messages.len() < limit, &found.record.whole) {
+                if listed.messages.len() < limit
+                    && let Some(record) = &found.record.whole
+                {
                     listed.messages.push(self.listed(&found, record));
                 }
             }
