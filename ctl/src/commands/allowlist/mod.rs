@@ -1,5 +1,6 @@
 //! `allowlist`: the address ranges of receive connectors, each with its note, owner, ticket and expiry.
 
+mod batches;
 mod file;
 mod narrow;
 mod stale;
@@ -14,18 +15,19 @@ use posthouse_client::advice;
 use posthouse_client::parse::{self, Expiry};
 use posthouse_client::{range_list, stopped};
 use posthouse_policy::advice::{WarningKind, command};
-use posthouse_policy::state::HISTORY_OBJECTS_MAX;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     AddAllowlistEntriesRequest, AllowlistEntry, ChangeConfigurationRequest, ConfigurationChange,
     ConfigurationChangeResult, LintAllowlistRequest, ListAllowlistEntriesReply, ListAllowlistEntriesRequest,
     RemoveAllowlistEntriesRequest, WriteOptions, WriteReply, configuration_change,
 };
+use prost::Message as _;
 
+use self::batches::LARGE_BATCH;
 use super::connector::lookup::{self, CONNECTOR};
 use super::shared::nodes::complete;
 use super::shared::noun::suggest;
-use super::shared::ranges::{BATCH, pages};
+use super::shared::ranges::pages;
 use super::shared::usage::note_missing;
 use crate::client::Client;
 use crate::console::Console;
@@ -229,12 +231,6 @@ fn print(console: &Console, schema: &str, reply: &ListAllowlistEntriesReply) -> 
     Ok(())
 }
 
-/// Ranges of one change in a list that is too long for the history. Its Raft log entry, with notes, stays well below
-/// the limit of 4 MB.
-const LARGE_BATCH: usize = 5_000;
-/// Changes that are tried in one request, which has at most 4 MiB.
-const TRIED_MAX: usize = 8;
-
 /// Adds up the answers to the changes of one list.
 fn add_up(written: &mut WriteReply, reply: WriteReply) {
     written.revision = reply.revision;
@@ -256,23 +252,21 @@ fn add_up(written: &mut WriteReply, reply: WriteReply) {
 }
 
 /// Tries the changes of a long list on a copy of the cluster's state, so that the list is added whole or not at all.
-/// Only a limit for all ranges together can still stop a list of more than [`TRIED_MAX`] changes.
+/// Only a limit for all ranges together can still stop a list that needs several trials.
 ///
 /// # Errors
 /// The first refusal.
 async fn try_all(
     client: &mut Client,
     console: &Console,
-    requests: impl Iterator<Item = AddAllowlistEntriesRequest>,
+    trials: impl Iterator<Item = Vec<AddAllowlistEntriesRequest>>,
     names_devices: bool,
 ) -> Result<WriteReply, Failure> {
     let mut tried = WriteReply::default();
-    let mut changes = requests
-        .map(|request| ConfigurationChange { change: Some(configuration_change::Change::AddAllowlistEntries(request)) })
-        .peekable();
-    while changes.peek().is_some() {
+    for requests in trials {
+        let changes = requests.into_iter().map(configuration_change::Change::AddAllowlistEntries);
         let request = ChangeConfigurationRequest {
-            changes: changes.by_ref().take(TRIED_MAX).collect(),
+            changes: changes.map(|change| ConfigurationChange { change: Some(change) }).collect(),
             dry_run: true,
             names_devices,
             ..Default::default()
@@ -330,7 +324,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
         Some(sheet) => sheet.entries(&mut client, &typed).await?,
         None => BTreeMap::new(),
     };
-    let request = |batch: &[String], first: bool| AddAllowlistEntriesRequest {
+    let request = |batch: &[String]| AddAllowlistEntriesRequest {
         connector: args.connector.clone(),
         ranges: batch.to_vec(),
         note: args.note.clone(),
@@ -338,14 +332,17 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
         ticket: args.ticket.clone(),
         expires_in_secs: end.map(|end| end.map_or(0, |at| secs_until(at, Timestamp::now()))),
         // The first batch changes the revision.
-        options: Some(WriteOptions { if_revision: options.if_revision.filter(|_| first), ..options.clone() }),
+        options: Some(WriteOptions {
+            if_revision: if batch.as_ptr() == ranges.as_ptr() { options.if_revision } else { None },
+            ..options.clone()
+        }),
         entries: batch.iter().filter_map(|range| entries.get(range)).cloned().collect(),
     };
-    let is_short = ranges.len() <= HISTORY_OBJECTS_MAX / 2;
-    let batch_size = if is_short { BATCH } else { LARGE_BATCH };
+    let trials = batches::in_trials(&ranges, |range| range.len() + entries.get(range).unwrap_or(&typed).encoded_len());
+    let has_batches = trials.iter().flatten().count() > 1;
     let mut written = WriteReply::default();
-    if ranges.len() > batch_size {
-        let requests = ranges.chunks(batch_size).enumerate().map(|(index, batch)| request(batch, index == 0));
+    if has_batches {
+        let requests = trials.iter().map(|batches| batches.iter().copied().map(request).collect());
         written = match try_all(&mut client, console, requests, args.write.dry_run).await {
             Ok(tried) => tried,
             // An older node cannot try it.
@@ -355,20 +352,20 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
             }
         };
     }
-    if ranges.len() > TRIED_MAX * batch_size {
+    if trials.len() > 1 {
         let sum = whole_list::guard(&mut client, &args.connector, &ranges, args.accept_risk).await?;
         let mut reply = WriteReply { stopped: None, ..written.clone() };
         advice::set(&mut reply, sum.iter().map(advice::warning_out));
         add_up(&mut written, reply);
     }
     // The trial of a long list is its dry run.
-    let is_done = args.write.dry_run && ranges.len() > batch_size;
+    let is_done = args.write.dry_run && has_batches;
     if !is_done {
         written = WriteReply::default();
     }
     let mut done = 0;
-    for batch in ranges.chunks(batch_size).filter(|_| !is_done) {
-        let request = request(batch, done == 0);
+    for batch in trials.iter().flatten().filter(|_| !is_done) {
+        let request = request(batch);
         let reply = match client.write(rpc::AddAllowlistEntries, &request).await {
             Ok(reply) => reply,
             Err(failure) => {
@@ -384,7 +381,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
         };
         done += batch.len();
         add_up(&mut written, reply);
-        if ranges.len() > batch_size && console.out.format == output::Format::Table {
+        if has_batches && console.out.format == output::Format::Table {
             output::note(&format!("{done} of {} ranges", ranges.len()));
         }
     }

@@ -18,6 +18,7 @@ fn saved_files_are_read() {
         an_inventory_keeps_what_it_does_not_give,
         any_accepted_name_is_read_back,
         one_thing_has_one_name,
+        a_list_can_be_larger_than_a_request,
     }
 }
 
@@ -51,6 +52,17 @@ fn an_inventory_keeps_what_it_does_not_give(cluster: &TestCluster) {
     );
     cluster.ctl.says(&add("address\n127.0.44.2\n127.0.44.3/24\n"), 8, &["line 3"]);
     assert!(!cluster.ctl.says("allowlist list printers -o csv", 0, &["Anna", "hall", "2099-12-31"]).contains("44.2"));
+}
+
+fn a_list_can_be_larger_than_a_request(cluster: &TestCluster) {
+    const ROWS: usize = 4_500;
+    let note = "n".repeat(1_000);
+    let rows: String = (0..ROWS).map(|row| format!("10.9.{}.{},{note}\n", row / 250, row % 250)).collect();
+    let list = file(cluster, "long.csv", &format!("address,note\n{rows}"));
+    cluster.ctl.says("connector create long --from 10.8.0.1", 0, &[]);
+
+    cluster.ctl.says(&format!("allowlist add long --from-file {list}"), 0, &[]);
+    assert_eq!(cluster.ctl.ok(&["allowlist", "list", "long", "-o", "csv"]).matches(&note).count(), ROWS);
 }
 
 fn any_accepted_name_is_read_back(cluster: &TestCluster) {
