@@ -25,16 +25,6 @@ pub(super) fn bad(code: &str, field: &str, cause: impl ToString) -> Status {
     invalid(code, format!("{field} is not valid"), cause, &format!("correct --{flag}"))
 }
 
-/// Checks a text that people write beside an object, as the comment of a connector is checked.
-pub(super) fn check_text(code: &str, field: &str, text: &str) -> Result<(), Status> {
-    /// As for a comment.
-    const CHARS_MAX: usize = 1024;
-    if text.chars().count() > CHARS_MAX || text.chars().any(char::is_control) {
-        return Err(bad(code, field, format!("it must have at most {CHARS_MAX} characters and no control characters")));
-    }
-    Ok(())
-}
-
 pub(super) fn strings(values: impl IntoIterator<Item = impl ToString>) -> Option<StringList> {
     Some(StringList { values: values.into_iter().map(|value| value.to_string()).collect() })
 }
@@ -234,17 +224,4 @@ pub(super) fn machine_name(name: &str) -> Result<(), Status> {
     }
     let cause = format!("\"{name}\" is not 1 to 63 letters, digits or hyphens");
     Err(reject("PH-NODE-004", "the name is not valid", cause))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_note_has_no_control_characters() {
-        for text in ["\u{1b}[31mred", "two\nlines", "\u{9b}31m", &"x".repeat(1025)] {
-            assert!(check_text("PH-ALLOW-002", "note", text).is_err(), "{text:?}");
-        }
-        assert!(check_text("PH-ALLOW-002", "note", "Büro 3, printer 🖨").is_ok());
-    }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use posthouse_client::{parse, range_list};
-use posthouse_policy::connector::RemoteIpRange;
+use posthouse_policy::connector::{RemoteIpRange, check_entry_text};
 use posthouse_policy::state::ALLOWLIST_ENTRIES_MAX;
 use posthouse_proto::v1::{AllowlistEntry, ListAllowlistEntriesRequest};
 
@@ -76,6 +76,10 @@ impl RangeFile {
         });
         let mut places = BTreeMap::new();
         for (place, row) in rows.iter().enumerate() {
+            for column in ["note", "owner", "ticket"] {
+                check_entry_text(&row.text(column).unwrap_or_default())
+                    .map_err(|cause| sheet.wrong(row.line, format!("{column} is not valid: {cause}")))?;
+            }
             if let Some(earlier) = places.insert(range_of(row).map_err(|cause| sheet.wrong(row.line, cause))?, place) {
                 return Err(sheet.wrong(row.line, format!("line {} has the same range", rows[earlier].line)));
             }

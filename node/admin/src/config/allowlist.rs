@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use posthouse_policy::advice::Warning;
-use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
+use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange, check_entry_text};
 use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, NEVER_MS, StateView, lint};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
@@ -57,7 +57,7 @@ pub(super) fn requested(
     }
     for entry in &entries {
         for (field, text) in [("note", &entry.note), ("owner", &entry.owner), ("ticket", &entry.ticket)] {
-            convert::check_text(code::RANGE_INVALID, field, text)?;
+            check_entry_text(text).map_err(|cause| convert::bad(code::RANGE_INVALID, field, cause))?;
         }
     }
     Ok((entries, warnings))

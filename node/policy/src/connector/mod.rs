@@ -6,6 +6,7 @@
 
 mod addressing;
 mod binding;
+mod entry_text;
 mod explain;
 mod guard;
 mod names;
@@ -24,6 +25,7 @@ mod switches;
 
 pub use addressing::{Addressed, address, aliased_name, expansion_of, rewrite_of, sender_of, with_new_author};
 pub use binding::Binding;
+pub use entry_text::{EntryTextError, check_entry_text};
 pub use explain::{Explanation, Query, SMTP_PORT, Step, StepKind, explain};
 pub use guard::{GuardRefusal, RELAY_ADDRESSES_MAX, check as open_relay_guard, counts as guard_counts};
 pub(crate) use names::{is_certificate_name, is_host_name, is_object_name};

@@ -51,6 +51,7 @@ fn an_inventory_keeps_what_it_does_not_give(cluster: &TestCluster) {
         &["balancers"],
     );
     cluster.ctl.says(&add("address\n127.0.44.2\n127.0.44.3/24\n"), 8, &["line 3"]);
+    cluster.ctl.says(&add("address,owner\n127.0.44.2,Bob\n127.0.44.3,B\u{1b}ob\n"), 8, &["line 3", "owner"]);
     assert!(!cluster.ctl.says("allowlist list printers -o csv", 0, &["Anna", "hall", "2099-12-31"]).contains("44.2"));
 }
 
