@@ -385,6 +385,9 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
             output::note(&format!("{done} of {} ranges", ranges.len()));
         }
     }
+    if has_batches && written.changed && !args.write.dry_run {
+        output::note("the list was added in several revisions, and history undo takes back only one of them");
+    }
     let mut deed = Deed::new("allowlist-add", "connector", &args.connector, "changed");
     deed.object = format!("{} of connector \"{}\"", counted(&ranges), args.connector);
     deed.done = "added";

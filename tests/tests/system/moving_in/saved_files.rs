@@ -62,7 +62,7 @@ fn a_list_can_be_larger_than_a_request(cluster: &TestCluster) {
     let list = file(cluster, "long.csv", &format!("address,note\n{rows}"));
     cluster.ctl.says("connector create long --from 10.8.0.1", 0, &[]);
 
-    cluster.ctl.says(&format!("allowlist add long --from-file {list}"), 0, &[]);
+    cluster.ctl.says(&format!("allowlist add long --from-file {list}"), 0, &["several revisions"]);
     assert_eq!(cluster.ctl.ok(&["allowlist", "list", "long", "-o", "csv"]).matches(&note).count(), ROWS);
 }
 
