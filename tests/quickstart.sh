@@ -56,8 +56,8 @@ has_failure() { [[ $("$PH_CTL" message trace --status failed -o json) == *"Invoi
 for _ in $(seq 50); do has_failure && break; sleep 0.1; done
 has_failure || fail "the console has no failed message to show"
 
-# The commands of the README that use $PH_CTL, in order.
-mapfile -t commands < <(awk '/^```sh/{code=1;next} /^```/{code=0} code && /^\$PH_CTL/' "$root/README.md")
+# The commands of the README that use a variable of cluster.env, in order.
+mapfile -t commands < <(awk '/^```sh/{code=1;next} /^```/{code=0} code && /\$PH_/' "$root/README.md")
 [ ${#commands[@]} -ge 7 ] || fail "the README's commands were not found"
 for command in "${commands[@]}"; do
     eval "$command" >"$dir/command.out" 2>&1 || { cat "$dir/command.out"; fail "README: $command"; }
