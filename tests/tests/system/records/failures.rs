@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::Read;
 use std::net::TcpStream;
+use std::path::Path;
 use std::time::Duration;
 
 use posthouse_tests::clients::visitor::CONSOLE;
@@ -236,4 +237,36 @@ fn records_of_0_3_0_are_taken_over_whole() {
     });
     cluster.kill_node(2);
     ledger.assert_records(&cluster.own_ctl(0));
+}
+
+#[test]
+#[ignore = "full: CI has unit tests of the search index, and a downgrade before a node has built it"]
+fn the_search_index_outlasts_a_downgrade() {
+    let old = released_program("0.4.0");
+    let new = binary("posthouse");
+    needs!(old);
+    let mut cluster = TestCluster::start_on(&Stage { program: Some(&old), ..Stage::loopback() });
+    let mut ledger = Ledger::new(&cluster);
+    ledger.send(&cluster, 0..1);
+
+    restart(&mut cluster, 0, &new);
+    let records = cluster.nodes[0].dir.join("data/records");
+    until(Duration::from_secs(150), "the node builds its index without a search", || {
+        has_logged_an_index(&records).then_some(())
+    });
+    ledger.assert_records(&cluster.own_ctl(0));
+
+    // The older version adds messages that the index lacks.
+    for (round, program) in (1..).zip([&old, &new]) {
+        restart(&mut cluster, 0, program);
+        ledger.send(&cluster, round..round + 1);
+        ledger.assert_records(&cluster.own_ctl(0));
+    }
+}
+
+/// Whether a write-ahead log of the database has the entry that says what the search index covers.
+fn has_logged_an_index(records: &Path) -> bool {
+    let files = fs::read_dir(records).unwrap().map(|entry| entry.unwrap().path());
+    let mut logs = files.filter(|file| file.extension().is_some_and(|extension| extension == "log"));
+    logs.any(|log| String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).contains(r#""numbers":{""#))
 }
