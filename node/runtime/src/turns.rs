@@ -4,10 +4,11 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::Poll;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::shutdown::run_blocking;
 
@@ -15,6 +16,7 @@ use crate::shutdown::run_blocking;
 pub const STEP: usize = 128 * 1024;
 /// The cost of the shortest steps, and of a signature or a key exchange. Moving them to another thread is not worthwhile.
 pub const SHORT_STEP: usize = STEP / 8;
+const PASSES_PER_PROCESSOR: usize = 2;
 
 /// The cost of copying and encrypting `bytes`.
 #[must_use]
@@ -95,9 +97,33 @@ impl Turns {
     }
 }
 
+/// Lets a few tasks work without turns. With turns alone all tasks advance evenly, and so all need their most memory at
+/// the same moment. A task with a pass finishes early.
+#[derive(Debug)]
+pub struct Passes(Arc<Semaphore>);
+
+/// Is free again when it is dropped.
+pub struct Pass {
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Default for Passes {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(processors() * PASSES_PER_PROCESSOR)))
+    }
+}
+
+impl Passes {
+    /// Never waits, because the holder of a pass may wait for a slow client.
+    #[must_use]
+    pub fn try_take(&self) -> Option<Pass> {
+        let permit = Arc::clone(&self.0).try_acquire_owned().ok()?;
+        Some(Pass { _permit: permit })
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
 
@@ -124,6 +150,16 @@ mod tests {
             assert!(done.load(Ordering::SeqCst) <= before + 2);
         }
         assert_eq!(done.load(Ordering::SeqCst), 400);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+    async fn each_processor_has_two_passes() {
+        let passes = Passes::default();
+        let mut taken: Vec<Pass> = (0..100).filter_map(|_| passes.try_take()).collect();
+        assert_eq!(taken.len(), 6);
+
+        taken.pop();
+        assert!(passes.try_take().is_some());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -32,7 +32,7 @@ use posthouse_policy::state::{StateAge, StateView};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::system::TcpListener;
-use posthouse_runtime::turns::Turns;
+use posthouse_runtime::turns::{Passes, Turns};
 use posthouse_smtp::mail::{Mailbox, Reply};
 use posthouse_smtp::proxy_protocol::ReplayWindow;
 use posthouse_storage::spool::Spool;
@@ -155,6 +155,7 @@ struct Shared {
     permits: Arc<Semaphore>,
     /// For sessions that receive large messages or expand long lists.
     turns: Turns,
+    passes: Passes,
     log_throttle: LogThrottle,
     unknown_key: header::UnknownKey,
     other_time: header::OtherTime,
@@ -250,6 +251,7 @@ impl Inbound {
             front_clocks: Arc::clone(&front_clocks),
             permits: Arc::new(Semaphore::new(SESSIONS_MAX)),
             turns: Turns::default(),
+            passes: Passes::default(),
             log_throttle: LogThrottle::default(),
             unknown_key: header::UnknownKey::default(),
             other_time: header::OtherTime::default(),

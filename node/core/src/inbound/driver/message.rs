@@ -69,6 +69,7 @@ impl Driver<'_> {
             header_sender: String::new(),
             shadow,
             counted,
+            pass: None,
         });
         Ok(())
     }
@@ -175,7 +176,8 @@ impl Driver<'_> {
         let (Some(message), Some(opened)) = (self.message.take(), &self.opened) else {
             return reply::insufficient_system_resources();
         };
-        let Message { append, envelope, message_id, subject, header_sender, shadow, counted } = message;
+        let Message { append, envelope, message_id, subject, header_sender, shadow, counted, pass } = message;
+        drop(pass);
         let (quotas, quota) = (&self.shared.options.quotas, self.quota.take());
         let (id, recipients) = (append.id(), envelope.recipients.len());
         let is_rewritten = envelope.reverse_path != self.reverse_path;

@@ -26,7 +26,7 @@ use posthouse_policy::limits::QuotaAccount;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::system::TcpStream;
-use posthouse_runtime::turns::{STEP, copy_cost};
+use posthouse_runtime::turns::{Pass, STEP, copy_cost};
 use posthouse_runtime::wake::when_woken;
 use posthouse_smtp::mail::{Envelope, ReversePath, reply};
 use posthouse_smtp::smtp::Mechanism;
@@ -241,6 +241,8 @@ struct Message {
     shadow: ShadowPolicy,
     /// The recipients that count for a quota: all but the archives.
     counted: usize,
+    /// Lets the rest of a large message arrive without turns.
+    pass: Option<Pass>,
 }
 
 /// Why the loop on one stream ended.
@@ -405,12 +407,23 @@ impl Driver<'_> {
         }
     }
 
-    /// Lets other tasks go first after much work. A small message never waits.
+    /// Lets other tasks go first after much work. A small message never waits, nor do a few large messages: if all large
+    /// messages arrived evenly, they would not fit into the spool's cache together.
     async fn wait_for_turn(&mut self) {
-        if self.work >= STEP / 2 {
-            // Boxed, because few sessions need it.
-            Box::pin(self.shared.turns.wait(std::mem::take(&mut self.work))).await;
+        if self.work < STEP / 2 {
+            return;
         }
+        let work = std::mem::take(&mut self.work);
+        if let Some(message) = &mut self.message {
+            if message.pass.is_none() {
+                message.pass = self.shared.passes.try_take();
+            }
+            if message.pass.is_some() {
+                return;
+            }
+        }
+        // Boxed, because few sessions need it.
+        Box::pin(self.shared.turns.wait(work)).await;
     }
 
     /// Sends and clears the replies. Returns false if the client did not read them in time or has left.
