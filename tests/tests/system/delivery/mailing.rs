@@ -19,8 +19,9 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 /// From a printer's connection until the next hop has its message.
 const PRINTER_WAIT_MAX: Duration = Duration::from_secs(1);
-/// For 200 connections and the spool's buffers, whatever the size of the message.
-const RISE_MIB_MAX: u64 = 300;
+/// For 200 connections and the spool's buffers, whatever the size of the message. An optimised node is faster than the
+/// next hop, so the buffers of all its connections fill.
+const RISE_MIB_MAX: u64 = 400;
 
 /// With `POSTHOUSE_TEST_FULL=1`: 36 MiB for 200 domains instead of 1 MiB for 100.
 #[test]
