@@ -53,11 +53,11 @@ fn the_contents_list_every_page() {
     assert_eq!(pages, [docs.join("README.md")], "add the other pages to docs/README.md");
 }
 
-/// The manual states the present. Measurements name their version, and the API's reference says what older nodes do.
+/// The manual states the present. The API's reference says what older nodes do.
 #[test]
 fn only_the_upgrade_page_names_old_versions() {
     let docs = repository().join("docs");
-    let exempt = ["upgrading.md", "performance.md", "internals", "api-reference.md", "error-codes.md", "settings.md"];
+    let exempt = ["upgrading.md", "internals", "api-reference.md", "error-codes.md", "settings.md"];
     // Not a part of an address such as 10.0.1.0, nor the example of a package's version after `=`.
     let old_version = Regex::new(r"(^|[^0-9.=])0\.[1-4]\.0\b").unwrap();
     for (page, text) in texts(".md") {
