@@ -8,7 +8,7 @@ use posthouse_runtime::durable_file::{self, Access};
 use rocksdb::{IteratorMode, WriteBatch};
 
 use super::{COPY, CopyOwner, DISPLACED_AT, GONE_BACK_AT, copy_key, copy_value, parse_copy_key, scan};
-use crate::spool::db::store::{META, Store, id_of, key};
+use crate::spool::db::store::{META, Store, key};
 use crate::spool::recovery::recover::scan_options;
 use crate::spool::{FIRST_EPOCH, MessageId, MessageRecord, SpoolError};
 
@@ -87,15 +87,24 @@ impl Store {
         self.set_messages_apart(true)?;
 
         // The clock may be behind these messages.
-        let newest = self.db.iterator_opt(IteratorMode::End, scan(COPY, MessageId(0))).next();
-        let newest = newest.transpose().map_err(|error| self.unreadable(&error))?;
-        let newest = newest.and_then(|(stored, _)| id_of(stored.get(1..)?)).unwrap_or(MessageId(0));
+        let newest = self.newest_copy()?.unwrap_or(MessageId(0));
         let moment = key(MessageId::first_at(now_ms).max(MessageId(newest.0.saturating_add(1))));
         let mut batch = WriteBatch::default();
         batch.put(GONE_BACK_AT, moment);
         batch.put(DISPLACED_AT, moment);
         batch.delete(SPOOL_ID);
         self.write(batch, true)
+    }
+
+    fn newest_copy(&self) -> Result<Option<MessageId>, SpoolError> {
+        for item in self.db.iterator_opt(IteratorMode::End, scan(COPY, MessageId(0))) {
+            let (stored, _) = item.map_err(|error| self.unreadable(&error))?;
+            // `CLUSTER_ID` begins with the same byte.
+            if let Some((id, _)) = parse_copy_key(&stored) {
+                return Ok(Some(id));
+            }
+        }
+        Ok(None)
     }
 
     /// `with_uncopied`: also the messages that were accepted without a copy.

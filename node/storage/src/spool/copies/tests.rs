@@ -508,3 +508,15 @@ async fn a_damaged_message_is_not_sent_over_its_good_copy() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_restore_is_dated_after_its_messages() {
+    let dir = tempfile::tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    let (id, committed) = send(&spool, b"scan\r\n", ShadowPolicy::Off).await;
+    committed.await.unwrap().unwrap();
+
+    let clock_behind_ms = id.made_at_ms() - 60_000;
+    spool.store.set_all_apart(clock_behind_ms).unwrap();
+    assert!(spool.copies().gone_back_at().await.unwrap() > id);
+}
