@@ -85,7 +85,9 @@ pub fn find_gaps(heads: &[&Head], members: &BTreeMap<String, Tail>, kind: Kind, 
         // Whether the following journal began on an old copy of the disk. It does not know what came after that copy.
         let mut is_next_restored = false;
         for head in journals.into_iter().rev() {
-            let chained = next.filter(|(next, _)| next.continues(head) && !is_next_restored);
+            // The refill has left out what this journal had on its own disk, and no member has all of that any more.
+            let has_lost_end = kind == Kind::TRACKING && next.is_some_and(|(next, _)| next.has_seen_more_of(head));
+            let chained = next.filter(|(next, _)| next.continues(head) && !is_next_restored && !has_lost_end);
             is_next_restored = next.is_some_and(|(next, _)| next.has_gone_back);
             let end = match (next, tail) {
                 (Some((next, from_ms)), _) if chained.is_some() && from_ms < next.began_ms => {
@@ -95,6 +97,7 @@ pub fn find_gaps(heads: &[&Head], members: &BTreeMap<String, Tail>, kind: Kind, 
                 (Some((next, _)), _) if !head.is_ended && next.began_ms <= head.complete_to_ms => {
                     Some((head.complete_to_ms.saturating_add(UNWRITTEN_MS), next.cause_before))
                 }
+                (Some((next, _)), _) if has_lost_end => Some((next.began_ms, GapCause::RecordsLost)),
                 (Some((next, _)), _) => Some((next.began_ms, next.cause_before)),
                 (None, Tail::Open(cause)) => Some((i64::MAX, cause)),
                 (None, Tail::Current(_)) => None,
@@ -195,6 +198,18 @@ mod tests {
         assert_eq!(find_gaps(&[&head("n1", 1, 0, 100), &second], &members, Kind::TRACKING, 0), []);
         let gaps = find_gaps(&[&second], &members, Kind::TRACKING, 0);
         assert_eq!(gaps.iter().map(|gap| (gap.from_ms, gap.to_ms)).collect::<Vec<_>>(), [(0, 500)]);
+    }
+
+    #[test]
+    fn a_journal_does_not_cover_the_lost_end_of_the_previous_journal() {
+        let covers_from_ms = [(Kind::TRACKING, 0)].into();
+        let second = Head { id: 2, previous: Some((1, 7)), covers_from_ms, ..head("n1", 1, 500, 900) };
+        let gaps = |position| {
+            let heads = [&Head { position, ..head("n1", 1, 0, 100) }, &second];
+            find_gaps(&heads, &[("n1".to_owned(), Tail::Current(2))].into(), Kind::TRACKING, 0)
+        };
+        assert_eq!(gaps(7), []);
+        assert_eq!(gaps(6), [Gap { node: "n1".to_owned(), from_ms: 100, to_ms: 500, cause: GapCause::RecordsLost }]);
     }
 
     #[test]

@@ -54,6 +54,12 @@ impl Head {
         self.previous.is_some_and(|(id, position)| id == earlier.id && position >= earlier.position)
     }
 
+    /// Whether the disk had entries of `earlier` that this replica of it lacks.
+    #[must_use]
+    pub fn has_seen_more_of(&self, earlier: &Self) -> bool {
+        self.previous.is_some_and(|(id, position)| id == earlier.id && position > earlier.position)
+    }
+
     #[must_use]
     pub fn covers_from(&self, kind: Kind) -> i64 {
         // Version 0.4.0 has its searches in the audit trail.
