@@ -80,8 +80,12 @@ impl Value {
         *lock(&self.damage)
     }
 
+    /// A read that fails once does not repair a lasting damage.
     pub fn set_damage(&self, damage: Damage) {
-        *lock(&self.damage) = Some(damage);
+        let mut present = lock(&self.damage);
+        if present.is_none() || damage != Damage::FailsOnce {
+            *present = Some(damage);
+        }
     }
 
     pub(crate) fn read(&self, ignores_checksums: bool) -> Result<Vec<u8>, Error> {
