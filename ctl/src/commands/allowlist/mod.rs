@@ -338,7 +338,8 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
         }),
         entries: batch.iter().filter_map(|range| entries.get(range)).cloned().collect(),
     };
-    let trials = batches::in_trials(&ranges, |range| range.len() + entries.get(range).unwrap_or(&typed).encoded_len());
+    let mut trials =
+        batches::in_trials(&ranges, |range| range.len() + entries.get(range).unwrap_or(&typed).encoded_len());
     let has_batches = trials.iter().flatten().count() > 1;
     let mut written = WriteReply::default();
     if has_batches {
@@ -360,11 +361,13 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
     }
     // The trial of a long list is its dry run.
     let is_done = args.write.dry_run && has_batches;
-    if !is_done {
+    if is_done {
+        trials.clear();
+    } else {
         written = WriteReply::default();
     }
     let mut done = 0;
-    for batch in trials.iter().flatten().filter(|_| !is_done) {
+    for batch in trials.iter().flatten() {
         let request = request(batch);
         let reply = match client.write(rpc::AddAllowlistEntries, &request).await {
             Ok(reply) => reply,
