@@ -106,7 +106,9 @@ pub fn find_gaps(heads: &[&Head], members: &BTreeMap<String, Tail>, kind: Kind, 
                 // A node that catches up may note the removal of an earlier member of this name late.
                 let is_member =
                     next.map_or_else(|| members.contains_key(node), |(next, _)| next.node_id == head.node_id);
-                let (to_ms, cause) = if is_member { end } else { cut(head.began_ms, end) };
+                // Nothing tells when a new member began whose first journal is lost.
+                let has_lost_start = next.is_some_and(|(next, _)| !next.is_first_of_member());
+                let (to_ms, cause) = if is_member || has_lost_start { end } else { cut(head.began_ms, end) };
                 add(head.complete_to_ms, to_ms, cause);
             }
             for (from_ms, to_ms) in head.holes.get(&kind).into_iter().flatten() {
@@ -188,6 +190,23 @@ mod tests {
         let members = [("n1".to_owned(), Tail::Current(1)), ("n2".to_owned(), Tail::Current(4))].into();
         let gaps = find_gaps(&heads, &members, Kind::TRACKING, 0);
         assert!(gaps.iter().any(|gap| (gap.from_ms, gap.to_ms) == (100, 300)), "{gaps:?}");
+    }
+
+    #[test]
+    fn a_removal_hides_no_lost_journal_of_the_next_member() {
+        // n2 is removed at 100 and joins again. The first journal that is left of it begins at 500.
+        let mut first = head("n1", 1, 0, 1_000);
+        first.removals.insert("n2".to_owned(), 100);
+        let members = [("n1".to_owned(), Tail::Current(1)), ("n2".to_owned(), Tail::Current(3))].into();
+        let gaps = |cause_before, previous| {
+            let heads = [&first, &head("n2", 2, 0, 100), &Head { cause_before, previous, ..head("n2", 3, 500, 1_000) }];
+            let gaps = find_gaps(&heads, &members, Kind::TOTALS, 0);
+            gaps.into_iter().map(|gap| (gap.from_ms, gap.to_ms)).collect::<Vec<_>>()
+        };
+        assert_eq!(gaps(GapCause::DiskReplaced, None), [], "its first journal");
+        assert_eq!(gaps(GapCause::RecordsLost, None), [(100, 500)]);
+        assert_eq!(gaps(GapCause::Crash, Some((9, 0))), [(100, 500)]);
+        assert_eq!(gaps(GapCause::DiskReplaced, Some((9, 0))), [(100, 500)], "after a clean stop");
     }
 
     #[test]

@@ -60,6 +60,12 @@ impl Head {
         self.previous.is_some_and(|(id, position)| id == earlier.id && position > earlier.position)
     }
 
+    /// Whether its node has written no journal before under this id.
+    #[must_use]
+    pub fn is_first_of_member(&self) -> bool {
+        self.previous.is_none() && self.cause_before != GapCause::RecordsLost
+    }
+
     #[must_use]
     pub fn covers_from(&self, kind: Kind) -> i64 {
         // Version 0.4.0 has its searches in the audit trail.
