@@ -59,7 +59,7 @@ pub(crate) struct Record {
     /// Since when its age counts, by the clock of the machine that has written the time.
     since_ms: i64,
     /// The node id and epoch of its owner.
-    tenure: (u64, u64),
+    pub(super) tenure: (u64, u64),
     /// The recipients for which it is a place. None if it is damaged or not synced.
     pub(crate) place_for: BTreeSet<String>,
     /// The recipients that have failed, and for which it is kept.

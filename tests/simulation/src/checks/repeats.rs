@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use posthouse_simulated_machine::true_ms;
 
+use super::places::Record;
 use super::reach::{self, Effect, RECORDED_MS, SETTLED_MS, Struck};
-use super::{Arrival, Message, message, with_message};
+use super::{Arrival, Message, epochs, message, with_message};
 use crate::host;
 use crate::journal::{self, excuse, fail};
 
@@ -37,12 +38,22 @@ pub(super) struct Delivery {
     excused_by: Option<usize>,
 }
 
+/// Whether the state of the sender has the epoch of its own record as current, and that of the other record as ended. A
+/// successor that is cut off can still queue copies in its ended epoch. It has no lease, and must not send them.
+fn succeeds(sender: usize, sent: &Record, other: &Record) -> bool {
+    let ((sent_id, sent_epoch), (other_id, other_epoch)) = (sent.tenure, other.tenure);
+    epochs::known_to(sender, sent_id) == Some(sent_epoch) && epochs::known_to(sender, other_id) > Some(other_epoch)
+}
+
 /// The check *one*.
 pub(super) fn on_end_of_mail_data(number: usize, host: usize) {
     let later = with_message(number, |message| {
         let own = (message.owned_since_ms.get(&host).copied().unwrap_or(0), host);
         let queued = message.records.iter().filter(|(_, record)| record.is_queued && !record.is_report);
-        let owners = queued.filter_map(|((other, _), _)| Some((*message.owned_since_ms.get(other)?, *other)));
+        let (sent, others): (Vec<_>, Vec<_>) = queued.partition(|((owner, _), _)| *owner == host);
+        let is_succeeded = |other: &Record| sent.iter().any(|(_, sent)| succeeds(host, sent, other));
+        let owners = others.iter().filter(|(_, record)| !is_succeeded(record));
+        let owners = owners.filter_map(|((other, _), _)| Some((*message.owned_since_ms.get(other)?, *other)));
         let later = owners.chain(message.latest_sender).find(|latest| *latest > own && latest.1 != host);
         message.latest_sender = message.latest_sender.max(Some(own));
         later
