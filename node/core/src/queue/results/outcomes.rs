@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use metrics::counter;
 use posthouse_outbound::{ATTEMPTS_TOTAL, Outcome, Unreachable};
-use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::clock;
 use posthouse_smtp::mail::Domain;
 use posthouse_smtp::mail::dsn::ReportKind;
 use posthouse_storage::spool::{
@@ -96,7 +96,7 @@ pub(in crate::queue) async fn record_outcomes(
         ..
     } = result;
     let _turn = shared.workload.rewrite(record, indexes.len()).await;
-    let now_ms = now_ms();
+    let now_ms = clock::now_ms();
     let backlog = if unreached { shared.index().unreached_on(job.destination) } else { 0 };
     let facts = JobFacts {
         node: &shared.deps.node,
@@ -164,7 +164,11 @@ pub(in crate::queue) async fn record_outcomes(
             if facts.is_delayed() && indexes.len() == pending_recipients(job, record).len() {
                 shared.index().delay_notice_sent(job);
             }
-            let next = |domain| due.get(domain).map(|&due_ms| NextAttempt { due_ms, unreached });
+            // The index adjusts only the times that it has when the clock is set back, and the write may have taken long.
+            let set_back_ms = now_ms.saturating_sub(clock::now_ms()).max(0);
+            let next = |domain| {
+                due.get(domain).map(|due_ms| NextAttempt { due_ms: due_ms.saturating_sub(set_back_ms), unreached })
+            };
             finish_job(shared, job, job.domains.iter().map(|domain| (domain.clone(), next(domain))));
             Ok(())
         }
