@@ -7,7 +7,7 @@ use posthouse_proto::words::RaftRole;
 use posthouse_runtime::clock::now_ms;
 
 use super::warnings::add_to;
-use super::{copies, divergence, expiry, jobs, latency, machines, strangers};
+use super::{copies, divergence, expiry, jobs, latency, machines, names, strangers};
 use crate::alerts::failing;
 use crate::cluster::{authority, backup, fronts, upgrade};
 use crate::config::address_names;
@@ -60,7 +60,11 @@ pub(crate) async fn survey(
         };
         let answered = answer.clone().unwrap_or_default();
         let warning = |text| Warning::new(WarningKind::Node, text).about("node", &member.name);
-        if let Some(at_ms) = stopped.get(&member.id).filter(|_| stranger.is_none()) {
+        // A member that cannot be called may have started again.
+        if let Some(at_ms) = stopped.get(&member.id)
+            && stranger.is_none()
+            && !names::has_no_address(&member.rpc_address)
+        {
             warnings.push(machines::stopped(member, *at_ms));
         } else if answer.is_none() {
             let silent = warning(format!("{} does not answer at {}", member.name, member.rpc_address));
@@ -115,7 +119,7 @@ pub(crate) async fn survey(
         });
     }
     warnings.extend(machines::gone_back(&answers, &raft.voters));
-    warnings.extend(crate::status::names::warnings(&context.node_name, &members));
+    warnings.extend(names::warnings(&context.node_name, &members));
     copies::describe(&view.state, &mut out, &answers);
     let divided = divergence::warning(&out);
     let digests_differ = divided.is_some();
