@@ -170,7 +170,10 @@ impl Inquiry<'_> {
     /// Whether an obstacle means that the disk of `id` may have the last record of a message.
     #[must_use]
     pub fn endangers(&self, obstacle: Obstacle, id: u64) -> bool {
+        // A failed disk keeps its leftovers without asking about them. They may be all that is whole of a damaged message.
+        let has_unasked = self.answers.get(&id).is_some_and(|own| own.has_disk_fault && own.copies > 0);
         match obstacle {
+            Obstacle::Unproved(_) | Obstacle::Damaged(_) if has_unasked => true,
             Obstacle::Silent(node) | Obstacle::Unproved(node) => node == id || self.holds(id, node),
             Obstacle::DiskFault(node) | Obstacle::Damaged(node) => self.holds(id, node),
             Obstacle::Takeover(primary) => self.participants(primary).contains(&id),
@@ -431,6 +434,21 @@ mod tests {
         assert_eq!(with(&state, 1, failed).to_stop(2), [DiskFault(1)]);
         let inquiry = with(&state, 1, |one| (one.has_disk_fault, one.messages, one.unclaimed) = (true, 0, 1));
         assert_eq!((inquiry.to_destroy(1), endangered(&inquiry)), (vec![Unclaimed(1)], vec![1]));
+    }
+
+    #[test]
+    fn a_failed_disk_stays_while_a_message_may_need_its_leftovers() {
+        let mut state = ring(3);
+        assignment(&mut state, 1, None, &[], vec![]);
+        assignment(&mut state, 3, Some(2), &[], vec![]);
+        let doubts: [fn(&mut Evidence); 2] = [|one| one.damaged = 1, |one| one.is_asking = true];
+        for doubt in doubts {
+            for copies in [0, 1] {
+                let mut inquiry = with(&state, 3, doubt);
+                inquiry.answers.insert(1, Evidence { has_disk_fault: true, copies, ..Evidence::default() });
+                assert_eq!(endangered(&inquiry).contains(&1), copies > 0, "{:?}", inquiry.obstacles());
+            }
+        }
     }
 
     #[test]
