@@ -103,11 +103,14 @@ impl QueueHandle {
         metrics::gauge!(OLDEST_AGE_SECONDS).set(oldest as f64 / 1000.0);
     }
 
-    /// Forgets messages that have left the spool.
+    /// Forgets messages that have gone into quarantine. A message with a running attempt stays until an attempt misses
+    /// it in the spool: it may be mended at once, and must not get a second attempt beside the first.
     pub fn forget(&self, ids: impl IntoIterator<Item = MessageId>) {
         let mut index = self.index();
         for id in ids {
-            index.remove(id);
+            if !index.is_active(id) {
+                index.remove(id);
+            }
         }
     }
 

@@ -2,6 +2,7 @@
 
 use posthouse_outbound::fake::unused_address;
 use posthouse_policy::route::RouteAuth;
+use posthouse_runtime::clock::now_ms;
 use posthouse_storage::spool::QuarantineReason;
 
 use super::*;
@@ -39,6 +40,25 @@ async fn message_that_crashes_twice_is_quarantined() {
         .unwrap();
     assert!(trace[0].events.iter().any(|event| event.event.as_str() == "quarantined"));
     test.stop().await;
+    scope.end();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_returns_from_quarantine_during_its_attempt_is_sent_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let scope = Scope::new();
+    let slow = FakeReplies { message_delay: Duration::from_secs(1), ..FakeReplies::default() };
+    let hop = FakeNextHop::start(&scope, slow).await;
+    let test = TestQueue::start(dir.path(), vec![route(&[hop.addr], SendTls::Off)], outbound(None)).await;
+    let id = test.put("a@corp.example", &["x@x.example"], MESSAGE).await;
+    wait("the next hop has the message", || test.queue.awaits_replies()).await;
+    test.spool.quarantine().add(id, now_ms(), "the checksum is wrong").await.unwrap();
+    test.queue.forget([id]);
+    test.spool.quarantine().resolve(id, now_ms(), true, "admin").await.unwrap();
+    wait("the next hop has replied", || !test.queue.awaits_replies()).await;
+    test.emptied().await;
+    test.stop().await;
+    assert_eq!(hop.taken().len(), 1);
     scope.end();
 }
 
