@@ -1,11 +1,11 @@
 //! Lists, releases and deletes quarantined messages on all nodes.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
-use posthouse_storage::spool::{MessageId, QuarantinedMessage};
+use posthouse_storage::spool::{MessageId, QuarantineReason, QuarantinedMessage};
 use tonic::Status;
 
 use crate::context::Context;
@@ -47,7 +47,18 @@ pub(crate) async fn decide(
     if let Some(goes_on) = goes_on {
         let who = if actor.is_member && !options.reason.is_empty() { "" } else { actor.who.as_str() };
         let by = format!("{who} {}", options.reason).trim().to_owned();
+        let mut queued = BTreeSet::new();
+        if goes_on {
+            let unknown = here.iter().filter(|message| matches!(message.reason, QuarantineReason::Unknown(_)));
+            let unknown: Vec<MessageId> = unknown.map(|message| message.id).collect();
+            queued = context.shadows.queued_elsewhere(&unknown).await;
+        }
         for message in std::mem::take(&mut here) {
+            // It is in a queue already, and must not get a second owner. This record goes on a receipt.
+            if queued.contains(&message.id) {
+                here.push(message);
+                continue;
+            }
             let resolved = match options.dry_run {
                 true => context.spool.dry_run().resolve(message.id, goes_on).await,
                 false => context.spool.quarantine().resolve(message.id, now_ms(), goes_on, &by).await,

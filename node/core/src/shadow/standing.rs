@@ -1,5 +1,6 @@
 //! What this node says about a message to the other members, and how it asks them. A receipt is made of such answers.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -17,6 +18,9 @@ const ENDS_WAIT: Duration = Duration::from_millis(300);
 /// Messages in one question whether a member knows them, and the time for its answer.
 const UNKNOWN_AT_ONCE: usize = 2_000;
 const UNKNOWN_WAIT: Duration = Duration::from_secs(10);
+/// The same for the question whether a member has them whole, for which it reads them. An administrator waits.
+const WHOLE_AT_ONCE: usize = 20;
+const WHOLE_WAIT: Duration = Duration::from_secs(2);
 
 /// What this node has of one message.
 pub(super) struct Own {
@@ -84,6 +88,27 @@ impl Shadows {
             unknown.extend(left);
         }
         Ok(unknown)
+    }
+
+    /// The messages of this node's quarantine that another member has whole, in its queue or as a copy that the state
+    /// lists. A member that does not answer in time counts as having none.
+    pub async fn queued_elsewhere(&self, ids: &[MessageId]) -> BTreeSet<MessageId> {
+        let view = self.shared.deps.raft.current_view();
+        let mut peers = self.shared.other_members(&view.state);
+        let mut found = BTreeSet::new();
+        for page in ids.chunks(WHOLE_AT_ONCE) {
+            let all_own = self.shared.examine(&view.state, page.to_vec(), false).await;
+            for answer in ask(&view.state, &mut peers, (page, true), WHOLE_WAIT).await {
+                for (own, other) in all_own.iter().zip(&answer.standings) {
+                    let is_listed = matches!(other.claim, Claim::Owns | Claim::Shadows(_) | Claim::Keeps(_));
+                    // Another cluster may have used the id for another message.
+                    if is_listed && other.is_whole && other.checksum == own.standing.checksum {
+                        found.insert(own.found.id);
+                    }
+                }
+            }
+        }
+        found
     }
 }
 
