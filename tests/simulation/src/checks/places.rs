@@ -62,6 +62,8 @@ pub(crate) struct Record {
     pub(super) tenure: (u64, u64),
     /// The recipients for which it is a place. None if it is damaged or not synced.
     pub(crate) place_for: BTreeSet<String>,
+    /// The recipients whose failure it reports, if reports are no places.
+    tells_of: BTreeSet<String>,
     /// The recipients that have failed, and for which it is kept.
     pub(crate) kept_for: BTreeSet<String>,
     /// Where a report goes.
@@ -173,7 +175,9 @@ fn read(image: &Image, id: u64) -> Option<(usize, bool, Record)> {
             record.recipients.iter().filter(|one| one.is_kept).map(|one| super::orders::recipient_of(&one.path)),
         );
         match content(image, id, &record).filter(|_| is_readable(value)) {
-            Some(_) if found.is_report && super::keeps_failed() => {}
+            Some(report) if found.is_report && super::keeps_failed() => {
+                found.tells_of.extend(failed_in(&String::from_utf8_lossy(&report)));
+            }
             Some(report) if found.is_report => {
                 found.place_for.extend(failed_in(&String::from_utf8_lossy(&report)));
                 found.reports_to.clone_from(first);
@@ -425,12 +429,13 @@ fn of_expired_report<'a>(before: &'a Message, after: &Message) -> Vec<&'a str> {
     before.owed().into_iter().filter(is_named).collect()
 }
 
-/// The sender was told to send it again, because the last whole record was on a machine that was no member then. That
+/// The sender is told to send it again, because the last whole record was on a machine that was no member then. That
 /// machine may still have the report about a recipient that had failed before.
 fn was_returned_as_damaged(message: &Message, host: usize) -> bool {
     let has_report = message.records.values().any(|record| record.is_report && !record.is_damaged);
     let has_failed = |to: &&str| message.records.values().any(|record| record.kept_for.contains(*to));
-    message.untold().iter().all(|to| has_report && has_failed(to))
+    let will_be_told = |to: &&str| message.records.values().any(|record| record.tells_of.contains(*to));
+    message.untold().iter().all(|to| will_be_told(to) || has_report && has_failed(to))
         && message.records.values().any(|record| !record.is_report && record.is_beyond_repair)
         && message.records.iter().any(|(key, record)| key.0 == host && record.copies > 0)
         && message.faults().iter().any(|fault| {
