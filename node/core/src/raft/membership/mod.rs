@@ -138,7 +138,9 @@ impl RaftHandle {
     /// The next change, if this member leads and has the whole state.
     fn membership_step(&self, waited: Duration) -> Next {
         let metrics = self.inner.raft.metrics().borrow().clone();
-        if metrics.state != ServerState::Leader {
+        // A leader that has removed itself steps down a moment later, and the next change is for its successor.
+        let is_in_group = metrics.membership_config.membership().get_node(&metrics.id).is_some();
+        if metrics.state != ServerState::Leader || !is_in_group {
             return Next::Nothing;
         }
         // A new leader may not have applied all entries of earlier terms yet, and one of them may add a member. An
