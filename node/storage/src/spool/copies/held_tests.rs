@@ -215,3 +215,25 @@ async fn a_parked_copy_waits_for_an_administrator() {
     assert!(second.quarantine().resolve(*id, NOW, true, "admin").await.unwrap());
     assert_eq!(read(second, *id).await.unwrap().len(), 300_000);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_entry_does_not_keep_a_message_from_an_administrator() {
+    for (parked, copies_left) in [(RecordKey::Copy(OWNER), 0), (RecordKey::Quarantined, 1)] {
+        let dirs = dirs();
+        let copied = Copied::start(&dirs).await;
+        let Copied { first, second, id, .. } = &copied;
+        copied.taken_over().await.unwrap();
+        second.quarantine().add(*id, NOW, "the checksum is wrong").await.unwrap();
+        copied.change(first.copies().send(vec![*id], Vec::new())).await.unwrap();
+        copied.copy_rest().await;
+        assert_eq!((second.stats().quarantined, second.stats().copies), (1, 1));
+
+        let disposal = Disposal::Park(parked, UnknownCopy::OlderThanTracking);
+        second.copies().dispose((1, None), "n1", vec![(*id, disposal)]).await.unwrap();
+        let reason = QuarantineReason::Unknown(UnknownCopy::OlderThanTracking);
+        assert_eq!(second.quarantine().entries().await.unwrap(), [QuarantineEntry { id: *id, reason }]);
+        assert_eq!((second.stats().quarantined, second.stats().copies), (1, copies_left));
+        assert!(second.quarantine().resolve(*id, NOW, true, "admin").await.unwrap());
+        assert_eq!(read(second, *id).await.unwrap().len(), 300_000);
+    }
+}

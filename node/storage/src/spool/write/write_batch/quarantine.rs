@@ -52,20 +52,35 @@ impl BatchBuilder<'_> {
         Ok(true)
     }
 
-    /// Moves a copy to quarantine, where an administrator decides about it. This node does not own it.
+    /// Moves a record to quarantine, where an administrator decides about it. This node does not own it.
     pub(in crate::spool) fn park(
         &mut self,
         id: MessageId,
         record: RecordKey,
         reason: &QuarantineReason,
     ) -> Result<(), SpoolError> {
-        let RecordKey::Copy(owner) = record else { return Ok(()) };
-        let Some(copy) = self.store.copy(id, owner)? else { return Ok(()) };
-        if !self.store.is_queued(id)? && !self.store.is_quarantined(id)? {
-            put_quarantined(self.store, &mut self.batch, &key(id), &copy.record, reason)?;
-            self.batch.delete(copy_key(id, owner));
-            self.totals.copies_removed += 1;
-            self.totals.copy_bytes_removed += copy.length;
+        let entry = self.store.quarantine_reason(id)?;
+        // No member mends or reports a damaged message that no member owns, so its entry must wait for a decision too.
+        let replaces = matches!((&entry, reason), (Some(QuarantineReason::Damaged(_)), QuarantineReason::Unknown(_)));
+        if self.store.is_queued(id)? || entry.is_some() && !replaces {
+            return Ok(());
+        }
+        let stored = match record {
+            RecordKey::Copy(owner) => {
+                let Some(copy) = self.store.copy(id, owner)? else { return Ok(()) };
+                self.batch.delete(copy_key(id, owner));
+                self.totals.copies_removed += 1;
+                self.totals.copy_bytes_removed += copy.length;
+                copy.record
+            }
+            RecordKey::Quarantined => {
+                let Some(own) = self.store.quarantined(id)?.and_then(|found| found.record) else { return Ok(()) };
+                own.stored()?
+            }
+            RecordKey::Queued => return Ok(()),
+        };
+        put_quarantined(self.store, &mut self.batch, &key(id), &stored, reason)?;
+        if entry.is_none() {
             self.totals.quarantined += 1;
         }
         Ok(())
