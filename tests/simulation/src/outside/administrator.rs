@@ -29,6 +29,8 @@ pub(crate) const PASSPHRASE: &str = "a passphrase of the simulation";
 pub(crate) const SAMPLES: &str = "samples of the quorum";
 pub(crate) const SAMPLES_WITH_QUORUM: &str = "samples of the quorum that found one";
 const SAMPLE_INTERVAL_MS: u64 = 10_000;
+/// Answers a device whose range is withdrawn, and does not relay.
+const WIDER_CONNECTOR: &str = "others";
 
 pub(crate) type Error = String;
 
@@ -286,7 +288,8 @@ pub(super) async fn configure(world: &'static World, host: &Host) -> Result<(), 
             ..connector(one.name(), one.port(), &[])
         }
     });
-    for connector in relays.into_iter().chain([connector("others", Connector::Withdrawn.port(), &["10.0.0.0/8"])]) {
+    let wider = connector(WIDER_CONNECTOR, Connector::Withdrawn.port(), &["10.0.0.0/8"]);
+    for connector in relays.into_iter().chain([wider]) {
         let request = v1::PutConnectorRequest { connector: Some(connector), create: true, options: options() };
         if admin!(world, host, PutConnector, request.clone()).is_err() {
             admin!(world, host, PutConnector, v1::PutConnectorRequest { create: false, ..request })?;
@@ -302,13 +305,19 @@ fn shadow_policy(connector: &str) -> String {
 
 pub(crate) async fn change_connectors(world: &'static World, change: impl Fn(&mut v1::Connector)) -> Result<(), Error> {
     let host = member(world).await?;
-    let mut changes = Vec::new();
+    let mut connectors = Vec::new();
     for known in admin!(world, host, ListConnectors, v1::ListRequest::default())?.connectors {
         let mut connector = v1::Connector { name: known.name, ..Default::default() };
         change(&mut connector);
-        let request = v1::PutConnectorRequest { connector: Some(connector), create: false, options: options() };
-        changes.push(v1::ConfigurationChange { change: Some(v1::configuration_change::Change::PutConnector(request)) });
+        connectors.push(connector);
     }
+    // The wider range is enabled last and disabled first. Alone it refuses all devices as if their range were withdrawn.
+    connectors.sort_by_key(|one| (one.name == WIDER_CONNECTOR) == (one.enabled == Some(true)));
+    let put = |connector| {
+        let request = v1::PutConnectorRequest { connector: Some(connector), create: false, options: options() };
+        v1::ConfigurationChange { change: Some(v1::configuration_change::Change::PutConnector(request)) }
+    };
+    let changes = connectors.into_iter().map(put).collect();
     let request =
         v1::ChangeConfigurationRequest { changes, share_revisions: world.plan.seed % 8 < 4, ..Default::default() };
     let results = admin!(world, host, ChangeConfiguration, request)?.results;
