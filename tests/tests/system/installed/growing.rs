@@ -183,6 +183,8 @@ fn a_virtual_ip_is_added_later_over_ipv6() {
     assert!(n2.run(join_line(&printed)).contains("posthousectl context remove mail"));
     n2.run("posthousectl context remove mail --yes");
 
+    // The service posthouse-peers writes these lists a moment after the join.
+    n1.until("sudo grep fd00::12 /etc/keepalived/posthouse-peers.conf && sudo grep fd00::12 /etc/posthouse/nodes");
     refuses(n1, "sudo posthouse setup --vip fd00::12", &["is in use"]);
     let with_vips = "sudo posthouse setup --vip fd00::25 --vip 10.20.0.25";
     n1.run(&format!("{with_vips} --virtual-router-id 7"));
