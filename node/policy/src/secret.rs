@@ -1,5 +1,5 @@
 //! The types of stored secrets. Whatever shows an object hides its secrets by these types, whatever their fields are
-//! called: logs by `Debug`, which prints no content, and differences by [`secrets_read_by`].
+//! called: logs by `Debug`, which prints no content, and differences by `secrets_read_by`.
 
 use std::cell::RefCell;
 use std::fmt;
