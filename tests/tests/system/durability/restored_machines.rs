@@ -30,6 +30,7 @@ fn take_snapshots(cluster: &TestCluster, indexes: &[usize]) {
     }
     processes().for_each(|process| process.signal(Signal::CONT));
     cluster.wait_healthy();
+    until_copied(cluster, 0);
     // A shadow that has paused twice would get its copies back only after ten minutes.
     if shadow_and_third(cluster).0 != shadow {
         cluster.ctl.says(&format!("node drain n{}", third + 1), 0, &[]);
@@ -154,10 +155,11 @@ fn one_restored_machine_catches_up_by_itself() {
 fn the_third_machine_names_what_two_have_lost() {
     let (before, after) = (Book::default(), Book::default());
     let (mut cluster, hop) = with_waiting(&before, 10);
-    let (shadow, _) = shadow_and_third(&cluster);
-    take_snapshots(&cluster, &[0, shadow]);
+    take_snapshots(&cluster, &[0, 1, 2]);
     go_on(&cluster, &hop, &before, &after, 10);
 
+    // The pause for the snapshots may have moved the copies.
+    let (shadow, _) = shadow_and_third(&cluster);
     put_back(&mut cluster, &[0, shadow]);
     hop.greets(true);
     let status = until_status_says(&cluster, "the records have 10 messages");
