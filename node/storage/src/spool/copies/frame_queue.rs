@@ -64,6 +64,8 @@ pub(in crate::spool) struct RequiredCopy {
     pub(in crate::spool) done: Answer<()>,
     pub(in crate::spool) arrival: Arrival,
     pub(in crate::spool) since: Instant,
+    /// The epoch in which it was stored. After a takeover of that epoch it gets no copy.
+    pub(in crate::spool) epoch: u64,
     /// The last frame with the message; none until it was sent.
     pub(in crate::spool) ticket: Option<Ticket>,
 }
@@ -404,14 +406,20 @@ impl FrameQueue {
 
     /// Releases messages that have waited too long for their second copy, and ends a connection on which nothing was
     /// confirmed for longer. Returns what waited, and the messages that must have two copies and did not get them in
-    /// `required_wait_max`.
-    pub(in crate::spool) fn expire(&self, now: Instant, required_wait_max: Duration) -> (Released, Vec<RequiredCopy>) {
+    /// `required_wait_max`, or are older than `epoch`.
+    pub(in crate::spool) fn expire(
+        &self,
+        now: Instant,
+        required_wait_max: Duration,
+        epoch: u64,
+    ) -> (Released, Vec<RequiredCopy>) {
         let mut state = self.lock();
         let waited = |since: Instant| now.saturating_duration_since(since);
         let is_silent = state.answered.is_some_and(|at| waited(at) >= SILENCE_MAX) && !state.unconfirmed.is_empty();
         let released = if is_silent { self.close(&mut state) } else { self.release_late(&mut state, now) };
         let all = std::mem::take(&mut state.required);
-        let (late, waiting) = all.into_iter().partition(|one| waited(one.since) >= required_wait_max);
+        let (late, waiting) =
+            all.into_iter().partition(|one| waited(one.since) >= required_wait_max || one.epoch < epoch);
         state.required = waiting;
         (released, late)
     }

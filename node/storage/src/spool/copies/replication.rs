@@ -201,7 +201,7 @@ impl Copies<'_> {
     /// not get the second one. Call it several times a second. Without `has_shadow` they need not wait.
     pub async fn expire(self, now: Instant, has_shadow: bool) {
         let wait_max = if has_shadow { REQUIRED_COPY_WAIT_MAX } else { Duration::ZERO };
-        let (released, late) = self.spool.state.copies.frames.expire(now, wait_max);
+        let (released, late) = self.spool.state.copies.frames.expire(now, wait_max, self.epoch());
         self.spool.state.copies.release_closed(released);
         // Together, so that they share a sync: others wait for the next call.
         let withdraw = |RequiredCopy { done, arrival, .. }| async move {

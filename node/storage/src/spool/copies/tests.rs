@@ -107,6 +107,27 @@ async fn a_lost_connection_decides_by_policy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_takeover_ends_the_wait_for_a_required_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let (first, _) = open(dir.path()).await;
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
+    let (id, older) = send(&first, b"scan\r\n", ShadowPolicy::Require).await;
+    link.next().await.unwrap();
+    first.probe().await.unwrap();
+    first.copies().begin_epoch(2).await.unwrap();
+    let link = first.copies().open_link(2).await.unwrap().unwrap();
+    let (_, newer) = send(&first, b"scan\r\n", ShadowPolicy::Require).await;
+    let frame = link.next().await.unwrap();
+    first.probe().await.unwrap();
+
+    first.copies().expire(tokio::time::Instant::now(), true).await;
+    assert!(first.open_message(id).await.unwrap().is_none(), "the successor would fetch it");
+    assert_eq!(older.await.unwrap(), Err(SpoolError::NotCopied));
+    link.confirm(frame.number);
+    assert_eq!(newer.await.unwrap(), Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn copies_become_messages_of_the_successor() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
