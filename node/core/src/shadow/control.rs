@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use posthouse_policy::shadow::{PrimaryFacts, SilenceWatch, mends_placement, primary_change, wants_copies};
+use posthouse_policy::shadow::{
+    PrimaryFacts, SilenceWatch, makes_copies, mends_placement, primary_change, wants_copies,
+};
 use posthouse_policy::state::{Change, ClusterState};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::tick::{TICK, tick, tick_or_change};
@@ -43,9 +45,9 @@ pub(super) async fn expire(shared: Arc<Shared>) {
         // A wait that begins meanwhile may last longer than a tick.
         let period = if shared.deps.spool.copies().are_settled() { TICK } else { EXPIRY_INTERVAL };
         tick_or_change(period, &mut views).await;
-        let has_shadow = shared.status().shadow.is_some();
-        shared.deps.spool.copies().set_wanted(has_shadow);
-        shared.deps.spool.copies().expire(Instant::now(), has_shadow).await;
+        shared.deps.spool.copies().set_wanted(shared.status().shadow.is_some());
+        let may_get_copy = makes_copies(&shared.deps.raft.current_view().state, shared.node_id());
+        shared.deps.spool.copies().expire(Instant::now(), may_get_copy).await;
     }
 }
 

@@ -11,6 +11,13 @@ pub fn wants_copies(state: &ClusterState) -> bool {
         && connectors.any(|connector| connector.enabled && connector.shadow != ShadowPolicy::Off)
 }
 
+/// Whether `primary` has a shadow, or is about to choose a shadow: it has none after joining and after a takeover.
+#[must_use]
+pub fn makes_copies(state: &ClusterState, primary: u64) -> bool {
+    let has_shadow = state.shadow_assignment(primary).is_some_and(|found| found.shadow.is_some());
+    state.members.len() > 1 && (has_shadow || wants_copies(state))
+}
+
 /// The next shadow of `primary`: the next member in the order of ids, so that each node gets the copies of about one other. A draining one only if no
 /// other can be used, and one at the wrong site only if none is at the right one.
 pub fn choose_shadow(state: &ClusterState, primary: u64, is_usable: &dyn Fn(u64) -> bool) -> Option<u64> {

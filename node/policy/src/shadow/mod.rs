@@ -22,7 +22,7 @@ mod silence;
 mod test_cluster;
 mod timer;
 
-pub use choice::{choose_shadow, choose_successor, mends_placement, wants_copies};
+pub use choice::{choose_shadow, choose_successor, makes_copies, mends_placement, wants_copies};
 pub use holders::{assignment_digest, deliverer_of, is_holder, may_take_alone};
 pub use lease::{DELIVERY_LEASE, TAKEOVER_WAIT, has_delivery_lease};
 pub use primary::{PrimaryFacts, has_lost_disk, primary_change};

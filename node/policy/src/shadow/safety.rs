@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::choice::wants_copies;
+use super::choice::makes_copies;
 use crate::connector::ShadowPolicy;
 use crate::state::{ClusterState, MemberRole, MemberState};
 
@@ -155,8 +155,8 @@ impl Inquiry<'_> {
         }
         let is_active = self.state.members.get(&id).is_some_and(|own| own.value.state == MemberState::Active);
         let mut connectors = self.state.connectors.values().map(|found| &found.value).filter(|one| one.enabled);
-        let accepts_uncopied = connectors.any(|one| one.shadow == ShadowPolicy::Off || !self.makes_copies(id));
-        let are_all_uncopied = !self.makes_copies(id) || own.counts_no_uncopied;
+        let accepts_uncopied = connectors.any(|one| one.shadow == ShadowPolicy::Off || !makes_copies(self.state, id));
+        let are_all_uncopied = !makes_copies(self.state, id) || own.counts_no_uncopied;
         let uncopied = if are_all_uncopied { own.messages } else { own.uncopied };
         if uncopied > 0 {
             found.push(Obstacle::Uncopied(id, uncopied));
@@ -259,7 +259,7 @@ impl Inquiry<'_> {
         // A message keeps the copies that it was accepted with, whatever connectors want now.
         let has_copied =
             self.state.members.len() > 1 && !answer.counts_no_uncopied && answer.messages > answer.uncopied;
-        if !(self.makes_copies(id) || has_copied) || answer.is_complete && !has_lost_holder {
+        if !(makes_copies(self.state, id) || has_copied) || answer.is_complete && !has_lost_holder {
             return None;
         }
         // An old spool may have been put back.
@@ -267,11 +267,6 @@ impl Inquiry<'_> {
         let may_lack_some = !answer.has_compared && self.holders(id).any(has_copies);
         let is_at_stake = answer.messages > answer.uncopied || may_lack_some || has_lost_holder;
         Some(if is_at_stake { Obstacle::Incomplete(id) } else { Obstacle::NoShadow(id) })
-    }
-
-    fn makes_copies(&self, id: u64) -> bool {
-        let has_shadow = self.state.shadow_assignment(id).is_some_and(|found| found.shadow.is_some());
-        self.state.members.len() > 1 && (wants_copies(self.state) || has_shadow)
     }
 
     /// Whether a member has moved its queue away, and does not answer.

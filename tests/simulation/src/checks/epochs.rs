@@ -38,6 +38,15 @@ pub(super) fn known_to(host: usize, node_id: u64) -> Option<u64> {
     assignments.find(|found| found["value"]["primary"] == node_id)?["value"]["epoch"].as_u64()
 }
 
+/// The ids of the members in the state that a machine has applied.
+pub(super) fn members_known_to(host: usize) -> BTreeSet<u64> {
+    let Some(raft) = stored::find(&Path::new(&host::name(host)).join("raft/db")) else { return BTreeSet::new() };
+    let state = lock(&raft).live.family("state");
+    let objects = state.values().filter_map(|value| serde_json::from_slice::<Value>(value.bytes.get(1..)?).ok());
+    let members = objects.filter(|object| object["value"]["rpc_address"].is_string());
+    members.filter_map(|member| member["value"]["id"].as_u64()).collect()
+}
+
 pub(super) fn on_write(host: usize) {
     let now = u128::from(true_ms()) / TICK.as_millis();
     let epochs = TICKS.with_borrow_mut(|all| {

@@ -3,6 +3,7 @@
 mod epochs;
 mod lost;
 pub(crate) mod orders;
+pub(crate) mod patience;
 pub(crate) mod places;
 pub(crate) mod reach;
 pub(crate) mod records;
@@ -222,6 +223,9 @@ pub(crate) fn on_sent(from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
         records::on_reply_to_stranger(host, &text);
     } else if Connector::ALL.iter().any(|connector| connector.port() == from.port()) {
         text.strip_prefix("250 2.6.0 ").and_then(number_in).inspect(|number| on_acknowledged(*number, host));
+        if text.starts_with("451 4.4.0 ") {
+            patience::on_refused(host, from, to);
+        }
     } else if [next_hop::PORT, next_hop::OTHER_PORT].contains(&to.port()) {
         for line in text.split("\r\n") {
             if line.starts_with("MAIL FROM:") {

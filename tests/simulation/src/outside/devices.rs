@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::next_hop::{LATER, NEVER, NOW};
 use super::{Connector, OUTSIDE};
-use crate::checks::{self, orders, rights};
+use crate::checks::{self, orders, patience, rights};
 use crate::host::Host;
 use crate::plan::STORY_MS;
 use crate::world::{Stage, World, sleep};
@@ -62,6 +62,9 @@ impl Mail {
         let header = format!("From: {sender}\r\nMessage-ID: <{number}@sim>\r\nSubject: Scan\r\n");
         session.0.write_all(format!("{header}\r\n{}", body(number, self.lines)).as_bytes()).await?;
         tokio::time::sleep(Duration::from_millis(self.pause_ms)).await;
+        if self.connector == Connector::Require {
+            patience::on_end_of_mail_data(number, to, session.0.get_ref().local_addr()?);
+        }
         // The tap notes the reply when the node writes it.
         session.expect(".\r\n", "250").await
     }

@@ -198,9 +198,9 @@ impl Copies<'_> {
     }
 
     /// Ends a connection whose node does not confirm in time, and refuses messages that must have two copies and did
-    /// not get the second one. Call it several times a second. Without `has_shadow` they need not wait.
-    pub async fn expire(self, now: Instant, has_shadow: bool) {
-        let wait_max = if has_shadow { REQUIRED_COPY_WAIT_MAX } else { Duration::ZERO };
+    /// not get the second one. Call it several times a second. Without `may_get_copy` they need not wait.
+    pub async fn expire(self, now: Instant, may_get_copy: bool) {
+        let wait_max = if may_get_copy { REQUIRED_COPY_WAIT_MAX } else { Duration::ZERO };
         let (released, late) = self.spool.state.copies.frames.expire(now, wait_max, self.epoch());
         self.spool.state.copies.release_closed(released);
         // Together, so that they share a sync: others wait for the next call.

@@ -77,6 +77,12 @@ pub fn set_tap(tap: Tap) {
     NETWORK.with_borrow_mut(|network| network.tap = Some(tap));
 }
 
+/// Whether a process has a socket that accepts connections at this address.
+#[must_use]
+pub fn is_listening(address: SocketAddr) -> bool {
+    NETWORK.with_borrow(|network| network.listeners.get(&address).is_some_and(|listener| !listener.is_closed()))
+}
+
 /// Changes the direction from one machine to another.
 pub fn change_link(from: IpAddr, to: IpAddr, change: impl FnOnce(&mut Link)) {
     NETWORK.with_borrow_mut(|network| change(network.links.entry((from, to)).or_default()));

@@ -33,10 +33,10 @@ impl TcpListener {
     /// # Errors
     /// When the address is in use.
     pub fn bind_now(address: SocketAddr) -> io::Result<Self> {
+        if super::is_listening(address) {
+            return Err(Errno::ADDRINUSE.into());
+        }
         NETWORK.with_borrow_mut(|network| {
-            if network.listeners.get(&address).is_some_and(|listener| !listener.is_closed()) {
-                return Err(Errno::ADDRINUSE.into());
-            }
             let (listener, backlog) = mpsc::channel(BACKLOG);
             network.listeners.insert(address, listener);
             network.machines.insert(address.ip(), Machine::running());
