@@ -39,10 +39,14 @@ pub(super) struct Delivery {
 }
 
 /// Whether the state of the sender has the epoch of its own record as current, and that of the other record as ended. A
-/// successor that is cut off can still queue copies in its ended epoch. It has no lease, and must not send them.
+/// successor that is cut off or was just removed can still queue copies. It gets no lease, and must not send them.
 fn succeeds(sender: usize, sent: &Record, other: &Record) -> bool {
     let ((sent_id, sent_epoch), (other_id, other_epoch)) = (sent.tenure, other.tenure);
-    epochs::known_to(sender, sent_id) == Some(sent_epoch) && epochs::known_to(sender, other_id) > Some(other_epoch)
+    let members = epochs::members_known_to(sender);
+    // Ids rise, so a member that the sender does not know yet has a higher id.
+    let is_removed = !members.contains(&other_id) && members.last() > Some(&other_id);
+    let has_ended = is_removed || epochs::known_to(sender, other_id) > Some(other_epoch);
+    epochs::known_to(sender, sent_id) == Some(sent_epoch) && has_ended
 }
 
 /// The check *one*.
