@@ -158,7 +158,8 @@ fn signed_headers_cannot_be_replayed() {
     until(Duration::from_secs(30), "the node keeps how the front's clock goes: as its own", || {
         let kept: std::collections::BTreeMap<String, i64> =
             serde_json::from_slice(&std::fs::read(&clocks).ok()?).ok()?;
-        kept.values().any(|ahead| (-50..=50).contains(ahead)).then_some(())
+        // The node keeps the delay of the first header, unless a later header is 100 ms faster.
+        kept.values().any(|ahead| (-150..=50).contains(ahead)).then_some(())
     });
 
     let header = between.steal();
@@ -171,6 +172,7 @@ fn signed_headers_cannot_be_replayed() {
 
     // Signed before the restart and not received by the node. Only the previous process could know whether the header
     // was used, so it is refused.
+    std::thread::sleep(Duration::from_millis(100));
     cluster.kill_node(2);
     cluster.restart_node(2);
     until(Duration::from_secs(60), "it is ready", || {
