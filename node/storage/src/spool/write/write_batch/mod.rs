@@ -177,7 +177,8 @@ impl<'a> BatchBuilder<'a> {
                 let is_copied = self.copies(&record, tail.as_ref(), sent_on, needs_copy);
                 match self.commit(record, tail, cached, is_copied) {
                     Ok(arrival) if needs_copy => {
-                        let (since, epoch) = (Instant::now(), self.state.copies.epoch());
+                        let since = Instant::now();
+                        let epoch = self.state.copies.epoch();
                         self.required.push((RequiredCopy { done, arrival, since, epoch, ticket: None }, is_copied));
                     }
                     Ok(arrival) => {
