@@ -11,7 +11,7 @@ use crate::connector::SenderPattern;
 use crate::setting::Record;
 
 /// The newest level that this version supports.
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = 6;
 /// The level of clusters that have none in their state.
 pub(super) const FIRST: u32 = 1;
 
@@ -107,7 +107,7 @@ impl Feature {
 }
 
 /// What each level adds, for administrators.
-const FEATURES: [(u32, &str); 4] = [
+const FEATURES: [(u32, &str); 5] = [
     (2, "removing, replacing and restoring nodes, administrators with roles, renewal of identities, DKIM"),
     (
         3,
@@ -121,6 +121,7 @@ const FEATURES: [(u32, &str); 4] = [
         5,
         "rebuilt clusters are told apart, and keep the labels of nodes; the records are searched for lost messages; searches do not displace the rest of the audit log",
     ),
+    (6, "access ends with its owner in one change"),
 ];
 
 /// What the levels after `level` add.
