@@ -48,7 +48,7 @@ until in_own_store healthcheck run n1; do
     sleep 0.2
 done
 in_own_store exec n1 posthousectl cluster init --name mail --postmaster admin@corp.example
-in_own_store exec n1 posthousectl status
+in_own_store exec n1 posthousectl cluster status
 # The check notices a process that does not answer.
 in_own_store kill --signal STOP n1
 if in_own_store healthcheck run n1; then

@@ -82,8 +82,9 @@
         -newerct "$(systemctl show --timestamp=us+utc --property ExecMainStartTimestamp --value posthouse-node)"
       register: newer
       changed_when: false
-    - name: Wait for a healthy cluster
-      ansible.builtin.command: posthousectl status
+    # Only the nodes count: a new cluster refuses mail until it is configured, and an upgrade does not wait for a next hop.
+    - name: Wait for healthy nodes
+      ansible.builtin.command: posthousectl cluster status
       register: status
       until: status.rc == 0
       retries: 150
@@ -120,8 +121,8 @@
   gather_facts: false
   any_errors_fatal: true
   tasks:
-    - name: Wait for a healthy cluster with all fronts
-      ansible.builtin.command: posthousectl status -o json
+    - name: Wait for healthy nodes and all fronts
+      ansible.builtin.command: posthousectl cluster status -o json
       register: status
       until: status.rc == 0 and (status.stdout | from_json).fronts | length >= groups.posthouse | length
       retries: 150

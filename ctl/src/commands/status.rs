@@ -6,13 +6,13 @@ use posthouse_client::parse::grouped;
 use posthouse_client::status::{copies, front_trouble, node_state, site_verdict, taking_over};
 use posthouse_client::words::ago;
 use posthouse_proto::v1::{self, CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member};
-use posthouse_proto::words::{CertificateKind, LocalState, ProcessKind};
+use posthouse_proto::words::{CertificateKind, LocalState, MailVerdict, ProcessKind};
 
 use super::front;
 use super::shared::{local, risks};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
-use crate::output::{self, Cell, Format, Out, Page, Rows, Tone, due, or_dash};
+use crate::output::{Cell, Format, Out, Page, Rows, Tone, due, or_dash};
 use crate::watch::WatchFlags;
 
 /// Flags of `status`.
@@ -23,12 +23,12 @@ use crate::watch::WatchFlags;
   posthousectl status --strict   # for monitoring
   sudo posthousectl --socket /run/posthouse/node.sock status -o json")]
 #[command(
-    after_help = "Exits 1 when the cluster is not healthy: it has no leader, or a node does not answer, is not ready, or is a \
-                  voter that does not vote. A drained node may be not ready, unless no other node is. \
-                  The first line also says if mail is refused, waits or is at risk; only --strict exits with 1 for that."
+    after_help = "Exits 1 when mail is refused or waits, or when the cluster is not healthy: it has no leader, or a node does \
+                  not answer, is not ready, or is a voter that does not vote. A script that waits only for the nodes, \
+                  as in an installation or an upgrade, asks posthousectl cluster status."
 )]
 pub(crate) struct StatusArgs {
-    /// Also exit with 1 if mail is refused, waits, or lacks its copies
+    /// Also exit with 1 if mail is at risk, such as a message without its second copy
     #[arg(long)]
     strict: bool,
     /// Show the steps of the first day instead; exit with 1 while a step is open
@@ -64,14 +64,19 @@ pub(crate) async fn run(args: StatusArgs, console: &Console) -> Result<Exit, Fai
             }
             let reply = client.cluster_status().await?;
             print(Out { format, headers }, &reply)?;
-            if args.strict && !reply.has_checked_mail {
-                let name = &reply.answered_by;
-                output::note(&format!("{name} is too old to report mail risks; ask an upgraded node: --node NAME"));
-            }
-            let is_mail_safe = reply.has_checked_mail && reply.mail_risks.is_empty();
-            Ok(if reply.healthy && (is_mail_safe || !args.strict) { Exit::Done } else { Exit::No })
+            Ok(exit_code(&reply, args.strict))
         })
         .await
+}
+
+/// Agrees with the first line of the screen.
+fn exit_code(reply: &ClusterStatusReply, is_strict: bool) -> Exit {
+    let is_mail_well = match reply.verdict() {
+        MailVerdict::Refused | MailVerdict::Waits => false,
+        MailVerdict::AtRisk => !is_strict,
+        _ => true,
+    };
+    if reply.healthy && is_mail_well { Exit::Done } else { Exit::No }
 }
 
 fn print(out: Out, reply: &ClusterStatusReply) -> Result<(), Failure> {

@@ -50,13 +50,16 @@ fn messages_that_were_set_aside_are_shown_and_leave_the_cluster_healthy() {
 }
 
 #[test]
-fn strict_does_not_pass_a_node_that_checks_no_mail() {
+fn the_exit_code_agrees_with_the_verdict() {
     let bench = Bench::new();
-    bench.fake.says("cluster_status", Ok(cluster(true, "h:1")));
-    bench.run("status").exits(0);
-    assert!(bench.run("status --strict").exits(1).err.contains("too old"));
-    bench.fake.says("cluster_status", Ok(ClusterStatusReply { has_checked_mail: true, ..cluster(true, "h:1") }));
-    bench.run("status --strict").exits(0);
+    for (verdict, plain, strict) in [("refused", 1, 1), ("waits", 1, 1), ("at_risk", 0, 1), ("flowing", 0, 0)] {
+        let status = ClusterStatusReply { verdict: verdict.into(), ..cluster(true, "h:1") };
+        bench.fake.says("cluster_status", Ok(status));
+        bench.run("status").exits(plain);
+        bench.run("status -o json").exits(plain);
+        bench.run("status --strict").exits(strict);
+        bench.run("cluster status").exits(0);
+    }
 }
 
 #[test]

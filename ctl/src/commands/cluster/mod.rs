@@ -66,7 +66,8 @@ pub(crate) struct InitArgs {
   posthousectl cluster status --watch=1s")]
 #[command(
     after_help = "Exits 1 when the cluster is not healthy: it has no leader, or a node does not answer, is not ready, or is a \
-                  voter that does not vote. A drained node may be not ready."
+                  voter that does not vote. A drained node may be not ready, unless no other node is. \
+                  It judges only the nodes; posthousectl status also judges mail."
 )]
 pub(crate) struct StatusArgs {
     #[command(flatten)]

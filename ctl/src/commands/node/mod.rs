@@ -149,7 +149,7 @@ pub(crate) struct DeliverAloneArgs {
   sudo posthousectl node drain --local
 
 With --move-queue, another node takes the messages that wait, and the command ends by saying whether the machine can be
-switched off. The queue goes on moving after a restart, until node resume.
+switched off; if not, it exits with 1. The queue goes on moving after a restart, until node resume.
 
 With --local, the node on this machine drains itself, also without a leader, until node resume --local or a restart.")]
 pub(crate) struct DrainArgs {
@@ -371,7 +371,7 @@ async fn drain(args: DrainArgs, console: &Console) -> Result<Exit, Failure> {
     }
     if args.move_queue {
         move_queue::until_moved(&mut client, &name, MOVE_PATIENCE).await?;
-        move_queue::tell_whether_it_may_stop(&mut client, &name).await?;
+        return move_queue::tell_whether_it_may_stop(&mut client, &name).await;
     }
     Ok(exit)
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use posthouse_client::advice::sentence;
 use posthouse_client::parse::grouped;
 use posthouse_client::status::Left;
+use posthouse_policy::command;
 use posthouse_policy::state::Member as StoredMember;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{CheckNodeRequest, Member};
@@ -82,28 +83,27 @@ pub(super) async fn until_moved(client: &mut Client, name: &str, patience: Durat
     }
 }
 
-/// Says whether the machine of an empty node can be switched off. The cluster decides that.
+/// Says whether the machine of an empty node can be switched off, in words and by the exit code. The cluster decides that.
 ///
 /// # Errors
 /// When the cluster does not answer.
-pub(super) async fn tell_whether_it_may_stop(client: &mut Client, name: &str) -> Result<(), Failure> {
+pub(super) async fn tell_whether_it_may_stop(client: &mut Client, name: &str) -> Result<Exit, Failure> {
     let request = CheckNodeRequest { node: name.to_owned(), destroy: false, whole_machine: true };
     let began = Instant::now();
-    let obstacles = loop {
-        match client.read(rpc::CheckNode, &request).await {
-            Ok(reply) if reply.is_safe || began.elapsed() >= PROVED_WITHIN => break reply.obstacles,
-            Ok(_) => tokio::time::sleep(INTERVAL).await,
-            // Nodes before 0.4.0 know of no obstacle.
-            Err(failure) if failure.is_unknown_call() => break Vec::new(),
-            Err(failure) => return Err(failure),
+    let verdict = loop {
+        let reply = client.read(rpc::CheckNode, &request).await?;
+        if reply.is_safe || began.elapsed() >= PROVED_WITHIN {
+            break reply;
         }
+        tokio::time::sleep(INTERVAL).await;
     };
 
-    if obstacles.is_empty() {
+    if verdict.is_safe {
         output::note(&format!("{name} has no messages left and can be switched off"));
-    } else {
-        output::note(&format!("{name} has no messages left, but is NOT ok to stop"));
-        obstacles.iter().for_each(|obstacle| output::note(&format!("! {}", sentence(obstacle))));
+        return Ok(Exit::Done);
     }
-    Ok(())
+    output::note(&format!("{name} has no messages left, but is NOT ok to stop"));
+    verdict.obstacles.iter().for_each(|obstacle| output::note(&format!("! {}", sentence(obstacle))));
+    output::note(&format!("To wait until it is: {}", command!("posthousectl node ok-to-stop", name, "--wait", "5m")));
+    Ok(Exit::No)
 }

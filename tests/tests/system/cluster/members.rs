@@ -70,11 +70,11 @@ fn replaced_and_removed_nodes_fail_no_device() {
     demand_load(tried, took);
 }
 
-/// Waits until `status` reports a healthy cluster with this many members, all of them voters and nothing else in the
+/// Waits until `cluster status` reports a healthy cluster with this many members, all of them voters and nothing else in the
 /// Raft group.
 fn healthy(cluster: &TestCluster, members: usize) -> Value {
     until(START, &format!("{members} healthy members"), || {
-        let output = cluster.ctl.run(&["status", "-o", "json"]);
+        let output = cluster.ctl.run(&["cluster", "status", "-o", "json"]);
         let status: Value = serde_json::from_slice(&output.stdout).ok()?;
         let listed = status["members"].as_array()?.len();
         (output.status.success() && listed == members && status["voters"] == members).then_some(status)

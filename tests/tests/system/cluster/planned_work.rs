@@ -107,7 +107,7 @@ fn an_emptied_node_is_not_waited_for(cluster: &mut TestCluster) {
     // The next node has the last vote that the quorum can spare.
     let next = (0..4).find(|index| *index != leader && cluster.procs[*index].is_some()).unwrap();
     let (code, said) = ctl.fails(&["node", "drain", &cluster.nodes[next].name, "--move-queue"]);
-    assert!(code == 0 && said.contains("has no messages left, but is NOT ok to stop"), "{code}: {said}");
+    assert!(code == 1 && said.contains("has no messages left, but is NOT ok to stop"), "{code}: {said}");
     // A node that may have messages again is waited for.
     ctl.ok(&["node", "resume", &name]);
     assert_eq!(ctl.run(&["queue", "summary"]).status.code(), Some(5));

@@ -91,6 +91,8 @@ fn a_limit_at_rcpt_fails_nothing(site: &Site) {
     (0..8).for_each(|number| site.send(OTHER_CLIENT, &format!("limit-{number}"), "a@hoster.example"));
     let status = site.cluster.ctl.until_it_says("status", &format!("8 messages wait for {}", host.addr));
     assert!(status.contains("MAIL WAITS") && status.contains("sending limit"), "{status}");
+    site.cluster.ctl.says("status", 1, &["MAIL WAITS"]);
+    crate::unattended::ansible::the_playbook_goes_on(&site.cluster.ctl);
 }
 
 fn a_daily_limit_makes_messages_wait(site: &Site) {

@@ -46,8 +46,8 @@ fn fronts_that_do_not_report_are_named() {
     cluster.front.take().unwrap().kill();
     let text = until_shown(&cluster.ctl, "no front reports: devices cannot connect through front1, front2");
     assert!(text.lines().next().unwrap().contains("MAIL IS REFUSED") && !text.contains("keepalived"), "{text}");
-    cluster.ctl.says("status", 0, &[]);
-    cluster.ctl.says("status --strict", 1, &[]);
+    cluster.ctl.says("status", 1, &[]);
+    cluster.ctl.says("cluster status", 0, &[]);
     let alert = until(NAMED_WITHIN, "the alert", || chat.alerts("no_front:silent", "began").pop());
     assert_eq!(alert["fix"], "systemctl status posthouse-front");
 

@@ -151,12 +151,12 @@ impl Pair {
     fn is_seen(&self) {
         let ctl = &self.cluster.ctl;
         let status_says = |words: &str| {
-            until(Duration::from_secs(10), words, || ctl.ok(&["status"]).contains(words).then_some(()));
+            until(Duration::from_secs(10), words, || ctl.status().contains(words).then_some(()));
         };
         ctl.ok(&["settings", "set", "virtual_addresses=10.98.25.25,10.98.25.99"]);
         until(Duration::from_secs(20), "the status says who has the address", || {
             let holder = FRONTS[*self.holders().first()?].0;
-            ctl.ok(&["status"]).contains(&format!("{VIP} is on {holder}\n")).then_some(())
+            ctl.status().contains(&format!("{VIP} is on {holder}\n")).then_some(())
         });
         status_says("no front has 10.98.25.99");
         ctl.ok(&["settings", "set", &format!("virtual_addresses={VIP}")]);

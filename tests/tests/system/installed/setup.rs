@@ -223,5 +223,5 @@ fn a_killed_setup_goes_on() {
     killed_at_each_step(n2, join_line(&n1.run("posthousectl cluster join-token create")));
     let sent = load.finish(&site);
     assert!(sent.holders.iter().all(|(_, holders)| holders.iter().all(|name| name == "n1")), "{:?}", sent.holders);
-    assert_eq!(n2.until("posthousectl status >/dev/null; posthousectl node list -o name"), "n1\nn2\n");
+    assert_eq!(n2.until("posthousectl cluster status >/dev/null; posthousectl node list -o name"), "n1\nn2\n");
 }

@@ -233,10 +233,9 @@ fn a_connector_that_refuses_all_is_named(cluster: &mut TestCluster) {
     demand(&text, &[fix, "copies of the messages of n2"]);
     cluster.restart_node(0);
     let ctl = cluster.own_ctl(0);
-    let text = until(START, "it is healthy", || Some(run(&ctl, "status")).filter(|(code, _)| *code == 0)).1;
+    until(START, "it is healthy", || (run(&ctl, "cluster status").0 == 0).then_some(()));
+    let text = ctl.says("status", 1, &["451 4.4.0", fix]);
     demand(text.lines().next().unwrap(), &["MAIL IS REFUSED"]);
-    demand(&text, &["451 4.4.0", fix]);
-    assert_eq!(run(&ctl, "status --strict").0, 1);
     let file = |name: &str| cluster.path().join(name).to_str().unwrap().to_owned();
     std::fs::write(file("phrase"), "correct horse\n").unwrap();
     ctl.ok(&["backup", "create", &file("backup"), "--passphrase-file", &file("phrase")]);

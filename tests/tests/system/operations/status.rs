@@ -1,4 +1,4 @@
-//! `posthousectl status` names what keeps mail from going on, and exits with 1 when no node can serve.
+//! `posthousectl status` names what keeps mail from going on, and exits with 1 for it.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::time::Duration;
@@ -53,12 +53,12 @@ fn status_names_what_stops_mail() {
     }
     cluster.ctl.ok(&["route", "add", "also.example", "--to", &away]);
     send_to_two_domains(&cluster);
-    // A risk does not make a cluster unhealthy. The message with two domains counts once.
+    // The message with two domains counts once.
     let is_old =
         |cluster: &TestCluster| cluster.ctl.json(&["queue", "summary", "--older-than", "60s"])["messages"] == 4;
     until(REPORTED, "all have waited for a minute", || is_old(&cluster).then_some(()));
-    until_shown(&cluster, SOON, 0, &["MAIL WAITS", &format!("4 messages wait for {away}: connection refused")]);
-    assert_eq!(cluster.ctl.run(&["status", "--strict"]).status.code(), Some(1));
+    until_shown(&cluster, SOON, 1, &["MAIL WAITS", &format!("4 messages wait for {away}: connection refused")]);
+    cluster.ctl.ok(&["cluster", "status"]);
 
     let delete = ["queue", "delete", "--domain", "also.example", "--yes"];
     let said = cluster.ctl.ok(&[&delete[..], &["--dry-run"]].concat());
@@ -72,7 +72,7 @@ fn status_names_what_stops_mail() {
     cluster.wait_healthy();
 
     cluster.join_learner("n4");
-    until_shown(&cluster, SOON, 0, &["3/3 nodes vote", "n4"]);
+    until_shown(&cluster, SOON, 1, &["nodes healthy", "3/3 nodes vote", "n4"]);
 
     cluster.ctl.ok(&["settings", "set", "on_quorum_loss=refuse"]);
     cluster.kill_node(1);

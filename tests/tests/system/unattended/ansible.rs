@@ -7,7 +7,7 @@ use std::time::Instant;
 use posthouse_tests::faults::netns::{in_namespace, run};
 use posthouse_tests::site::packages::{built, packages_in, with_version};
 use posthouse_tests::site::{Machine, OFFICE, SOON, Site};
-use posthouse_tests::{Outcome, needs, repository, until};
+use posthouse_tests::{Ctl, Outcome, needs, repository, until};
 
 use super::succeeds;
 use crate::console::site::blocks;
@@ -20,7 +20,8 @@ fn the_playbook_installs_and_upgrades_a_cluster() {
     site.use_packages(Vec::new());
     site.add_three_machines();
     let began = Instant::now();
-    let (root, example) = (site.path(), site.path().join("ansible"));
+    let root = &site.path().to_owned();
+    let example = root.join("ansible");
     let text = |path: &Path| path.display().to_string();
     run("cp", &["-r", &text(&repository().join("deploy/ansible")), &text(&example)]);
     let offered = example.join("packages");
@@ -44,13 +45,15 @@ fn the_playbook_installs_and_upgrades_a_cluster() {
         println!("{:.1?}{}", began.elapsed(), said.split_once("PLAY RECAP").unwrap().1);
         said
     };
-    let relays = |id: &str| {
+    let accepts = |site: &Site, id: &str| {
         until(SOON, "the virtual IP accepts mail", || matches!(site.scan(id), Outcome::Promised(_)).then_some(()));
-        site.all_arrive(&BTreeSet::from([id.to_owned()]));
     };
 
     play("");
-    relays("first");
+    accepts(&site, "first");
+    site.all_arrive(&BTreeSet::from(["first".to_owned()]));
+    site.stop_mail_server();
+    accepts(&site, "waits");
     // All machines have the same tasks, and the first also applies the configuration.
     let again = play("--limit n1");
     assert!(again.contains(" changed=0 "), "{again}");
@@ -71,15 +74,32 @@ fn the_playbook_installs_and_upgrades_a_cluster() {
         );
     }
     let holder = site.holder();
+    let mail_waits = || site.machine("n1").try_run("sudo posthousectl status").1.contains("MAIL WAITS").then_some(());
+    until(2 * SOON, "status says that mail waits", mail_waits);
     play("-e posthouse_interface=ens192 -e posthouse_shared_prefix=24");
     assert_eq!(site.holders(), [holder]);
-    relays("second");
+    site.start_mail_server();
+    site.machine("n1").until("sudo posthousectl queue retry --all");
+    accepts(&site, "second");
+    site.all_arrive(&BTreeSet::from(["waits", "second"].map(str::to_owned)));
     let times: Vec<[u64; 2]> = site.machines().map(stop_and_start).collect();
     assert!(times.windows(2).all(|pair| pair[0][1] < pair[1][0]), "not one at a time: {times:?}");
     for machine in site.machines() {
         assert_eq!(machine.run("dpkg-query --show --showformat '${Version}' posthouse"), "99.0.0-1");
         let program = machine.run("sudo readlink /proc/$(systemctl show -P MainPID posthouse-node)/exe");
         assert_eq!(program.trim(), "/usr/bin/posthouse");
+    }
+}
+
+/// The commands by which the playbook waits for a cluster succeed.
+pub(crate) fn the_playbook_goes_on(ctl: &Ctl) {
+    let playbook = std::fs::read_to_string(repository().join("deploy/ansible/playbook.yml")).unwrap();
+    let lines = playbook.lines().map(str::trim);
+    let waits: Vec<&str> =
+        lines.filter_map(|line| line.strip_prefix("ansible.builtin.command: posthousectl ")).collect();
+    assert!(!waits.is_empty(), "the playbook waits by other means");
+    for wait in waits {
+        until(SOON, wait, || (ctl.line(wait).0 == 0).then_some(()));
     }
 }
 

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod acme;
-mod ansible;
+pub(crate) mod ansible;
 mod forming;
 mod growing;
 mod helm;

@@ -119,9 +119,9 @@ fn a_new_cluster_defers_mail(farm: &Farm) {
     let ctl = farm.ctl(1);
     (1..=3).for_each(|node| farm.is_ready(node));
     (1..=3).for_each(|node| farm.refuses(node, "451 4.3.2 Service not configured yet"));
-    let text = ctl.says("status", 0, &["the cluster is not configured", "posthousectl domain add"]);
+    let text = ctl.says("status", 1, &["the cluster is not configured", "posthousectl domain add"]);
     assert!(text.lines().next().unwrap().contains("MAIL IS REFUSED"), "{text}");
-    ctl.says("status --strict", 1, &[]);
+    super::ansible::the_playbook_goes_on(&ctl);
     let explain = "explain ip 127.0.31.7 --from scan@corp.example --to a@partner.example";
     ctl.says(explain, 1, &["451 4.3.2", "formed by itself", "posthousectl connector create relay"]);
 

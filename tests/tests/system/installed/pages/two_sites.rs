@@ -43,7 +43,8 @@ fn the_larger_site_is_lost(site: &mut Site, page: &Page) {
     };
     let mut ids: BTreeSet<String> = (0..30).map(|number| format!("waiting-{number}")).collect();
     ids.iter().for_each(|id| send(site, id, "10.20.0.25:25"));
-    site.machine("n1").until("posthousectl status -o json | jq -e 'all(.members[]; .single_copies_cause == \"\")'");
+    site.machine("n1")
+        .until("posthousectl cluster status -o json | jq -e 'all(.members[]; .single_copies_cause == \"\")'");
     ["n1", "n2"].into_iter().for_each(|name| site.power_off(name));
     site.start_mail_server();
 

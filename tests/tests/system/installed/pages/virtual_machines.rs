@@ -18,7 +18,7 @@ fn back_up(site: &Site, name: &str) {
         "sudo rm -rf /var/lib/backup; sudo mkdir /var/lib/backup; sudo pkill -STOP -x posthouse
          sudo cp -a /var/lib/posthouse /var/lib/posthouse-front /var/lib/backup/; sudo pkill -CONT -x posthouse",
     );
-    site.machine(name).until("posthousectl status | grep 3/3");
+    site.machine(name).until("posthousectl cluster status | grep 3/3");
 }
 
 fn restore(site: &mut Site, names: &[&str]) {
@@ -69,7 +69,7 @@ pub(super) fn one_and_two_machines_are_restored(site: &mut Site) {
     back_up(site, "n2");
     deliver(site, &old);
     restore(site, &["n2"]);
-    site.machine("n1").until("posthousectl status | grep 'the data of n2 have gone back in time'");
+    site.machine("n1").until("posthousectl cluster status | grep 'the data of n2 have gone back in time'");
     site.machine("n1").until(page.block("status --strict"));
     nothing_arrived_twice(site);
 
@@ -83,7 +83,7 @@ pub(super) fn one_and_two_machines_are_restored(site: &mut Site) {
     restore(site, &["n1", "n2"]);
     site.start_mail_server();
     let n3 = site.machine("n3");
-    n3.until("posthousectl status | grep 'the records have'");
+    n3.until("posthousectl cluster status | grep 'the records have'");
     has(&n3.until(page.block("--status lost")), &["10.20.31.7", "a@partner.example"]);
     let lost = n3.run("posthousectl message trace --status lost -o json | jq -r '.messages[].message_id'");
     site.all_arrive(&waiting.into_iter().filter(|id| !lost.contains(&format!("<{id}@"))).collect());
@@ -108,7 +108,7 @@ pub(super) fn all_machines_are_restored(site: &mut Site) {
     }
     site.start_mail_server();
     let n1 = site.machine("n1");
-    n1.until("posthousectl status | grep 3/3");
+    n1.until("posthousectl cluster status | grep 3/3");
     n1.until("posthousectl queue retry --all");
     n1.until(page.block("queue hold"));
     for name in ALL {
