@@ -179,7 +179,7 @@ fn admin_calls(calls: &[MethodDescriptor]) -> String {
     for request in with_options {
         code += &format!(
             "impl HasWriteOptions for v1::{request} {{ \
-             fn set_options(&mut self, options: v1::WriteOptions) {{ self.options = Some(options); }} }}\n"
+             fn options_mut(&mut self) -> &mut v1::WriteOptions {{ self.options.get_or_insert_default() }} }}\n"
         );
     }
     code

@@ -93,18 +93,6 @@ impl WriteFlags {
     }
 }
 
-/// Asks before a change after which more addresses may relay; `tried` is the answer to its dry run.
-///
-/// # Errors
-/// When the answer is no, or there is no terminal to ask at.
-pub(crate) fn confirm_gains(console: &Console, tried: &WriteReply, what: &str) -> Result<(), Failure> {
-    if tried.gains.is_empty() {
-        return Ok(());
-    }
-    console
-        .confirm(what, &format!("anonymous clients at these addresses may relay then:\n{}", gains_table(&tried.gains)))
-}
-
 /// The addresses that gain relay, one range per line.
 pub(crate) fn gains_table(gains: &[RelayGain]) -> String {
     let mut rows = Rows::new(&["RANGE", ">ADDRESSES", "CONNECTOR NOW", "THEN"]);

@@ -4,6 +4,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{Domain, ListDomainsReply, ListRequest, NameRequest, PutDomainRequest};
 
+use super::shared::effects;
 use super::shared::noun::{Noun, suggest};
 use crate::client::Client;
 use crate::console::Console;
@@ -147,6 +148,10 @@ async fn put(console: &Console, client: &mut Client, args: PutArgs, create: bool
 
 async fn remove(console: &Console, client: &mut Client, args: &RemoveArgs) -> Result<Exit, Failure> {
     let request = NameRequest { name: args.domain.clone(), options: Some(args.write.options(false)) };
+    if console.asks() {
+        let what = format!("removing accepted domain \"{}\"", args.domain);
+        effects::ask_first(console, client, rpc::DeleteDomain, &request, &what).await?;
+    }
     match client.write(rpc::DeleteDomain, &request).await {
         Ok(reply) => {
             let deed = Deed::new("domain-remove", DOMAIN.name, &args.domain, "removed");

@@ -17,9 +17,10 @@ use posthouse_proto::words::ObjectChange;
 use super::shared::noun::{Noun, suggest};
 use super::{connector, route};
 use crate::client::Client;
+use crate::commands::shared::effects;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
-use crate::mutation::{Deed, WriteFlags, confirm_gains, finish};
+use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Rows, ago, or_dash, short_time};
 
 /// `history …`.
@@ -307,9 +308,7 @@ async fn undo(args: UndoArgs, console: &Console) -> Result<Exit, Failure> {
     let options = write.options_at_risk(accept_risk)?;
     let (revision, mut client) = (revision.revision(console).await?, console.client().await?);
     let request = UndoRequest { revision, options: Some(options) };
-    let mut trial = request.clone();
-    trial.options.get_or_insert_default().dry_run = true;
-    let mut reply = client.write(rpc::Undo, &trial).await?;
+    let mut reply = client.write(rpc::Undo, &effects::trial(console, &request)).await?;
     let mut deed = Deed::new("history-undo", "revision", &revision.to_string(), "undone");
     deed.object = format!("change {revision}");
     deed.more = describe(&HistoryDiffReply { objects: reply.differences.clone(), ..HistoryDiffReply::default() });
@@ -317,7 +316,7 @@ async fn undo(args: UndoArgs, console: &Console) -> Result<Exit, Failure> {
         deed.more += &format!("and more; the whole change: {}\n", command!("posthousectl history show", revision));
     }
     if !write.dry_run {
-        confirm_gains(console, &reply, &format!("undoing revision {revision}"))?;
+        effects::confirm(console, &reply, &format!("undoing revision {revision}"))?;
         reply = client.write(rpc::Undo, &request).await?;
     }
     finish(console, &mut client, &write, reply, deed).await
@@ -330,16 +329,14 @@ async fn rollback(args: RollbackArgs, console: &Console) -> Result<Exit, Failure
         RollbackRequest { to: revision, object: object.clone(), options: Some(write.options_at_risk(accept_risk)?) };
     let what = if object.is_empty() { "the configuration".to_owned() } else { object.clone() };
     if !write.dry_run {
-        let mut trial = request.clone();
-        trial.options.get_or_insert_default().dry_run = true;
-        let tried = match client.write(rpc::Rollback, &trial).await {
+        let tried = match client.write(rpc::Rollback, &effects::trial(console, &request)).await {
             Ok(tried) => tried,
             Err(failure) => {
                 let wanted = if object.contains('/') { object } else { format!("connector/{object}") };
                 return Err(suggest(OBJECT, failure, &wanted, objects(&mut client)).await);
             }
         };
-        confirm_gains(console, &tried, &format!("rolling {what} back to revision {revision}"))?;
+        effects::confirm(console, &tried, &format!("rolling {what} back to revision {revision}"))?;
     }
     let reply = client.write(rpc::Rollback, &request).await?;
     if object.is_empty() {

@@ -18,6 +18,7 @@ use super::trial::{self, Tried};
 use super::trial_period::TrialPeriod;
 use super::{read, secrets, show, size};
 use crate::client::Client;
+use crate::commands::shared::effects;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish, gains_table, note_stopped};
@@ -165,7 +166,7 @@ pub(crate) async fn run(args: ApplyArgs, console: &Console) -> Result<u8, Failur
     let Compared { mut client, cluster, mut plan } = compare(&args.files, &options, console).await?;
     check_revision(args.write.if_revision, &cluster)?;
     secrets::refuse(&plan.missing)?;
-    let tried = trial::run(&mut client, console, &mut plan, args.write.dry_run).await?;
+    let tried = trial::run(&mut client, console, &mut plan, args.write.dry_run || console.asks()).await?;
     refuse(&plan, &tried)?;
     if args.atomic {
         as_one_revision(&mut client, &plan, true).await?;
@@ -228,7 +229,7 @@ pub(super) fn refuse(plan: &Plan, tried: &Tried) -> Result<(), Failure> {
     Err(Failure::of(problem))
 }
 
-/// Asks before deletions, and before more addresses may relay.
+/// Asks before deletions, before more addresses may relay, and before devices stop.
 pub(super) fn confirm(console: &Console, what: &str, plan: &Plan, tried: &Tried) -> Result<(), Failure> {
     let deleted =
         plan.objects.iter().filter(|object| object.change == Effect::Deleted).map(|object| called(&object.id));
@@ -241,10 +242,7 @@ pub(super) fn confirm(console: &Console, what: &str, plan: &Plan, tried: &Tried)
     if !deleted.is_empty() {
         consequences.push(format!("this deletes {}", deleted.join(", ")));
     }
-    if !tried.gains.is_empty() {
-        let gains = gains_table(&tried.gains);
-        consequences.push(format!("anonymous clients at these addresses may relay then:\n{gains}"));
-    }
+    consequences.extend(effects::in_words(&tried.gains, tried.stopped.as_ref()));
     if consequences.is_empty() { Ok(()) } else { console.confirm(what, &consequences.join("\n")) }
 }
 

@@ -3,8 +3,8 @@
 use posthouse_client::advice::{remedy_out, warning_out};
 use posthouse_policy::advice::{Remedy, Warning, WarningKind, command};
 use posthouse_proto::v1::{
-    AllowlistEntry, ExplainCandidate, ExplainIpReply, Front, FrontReport, ListAllowlistEntriesReply, QueueChangeReply,
-    QueueSummaryReply, VirtualAddress,
+    AllowlistEntry, ExplainCandidate, ExplainIpReply, Front, FrontReport, ListAllowlistEntriesReply,
+    PutCredentialReply, QueueChangeReply, QueueSummaryReply, StoppedDevice, StoppedDevices, VirtualAddress,
 };
 
 use super::*;
@@ -107,6 +107,36 @@ fn the_question_before_a_deletion_has_the_number() {
     assert!(shown.contains("deleting 9 messages: they are lost"), "{shown}");
     assert!(shown.contains("was not confirmed"), "{shown}");
     assert!(bench.fake.asked("queue_delete").iter().all(|request| request["options"]["dry_run"] == true));
+}
+
+#[test]
+fn a_terminal_is_asked_before_devices_stop() {
+    let bench = Bench::new();
+    bench.writes(&[]);
+    let device = StoppedDevice { address: "10.20.31.7".into(), helo: "mfp-3".into(), ..StoppedDevice::default() };
+    let stopped = StoppedDevices { count: 1, days: 30, devices: vec![device], ..StoppedDevices::default() };
+    let tried = WriteReply { stopped: Some(stopped), ..written() };
+    bench.fake.says("put_credential", Ok(PutCredentialReply { write: Some(tried.clone()), ..Default::default() }));
+    for (line, call) in [
+        ("allowlist remove printers 10.20.31.0/26", "remove_allowlist_entries"),
+        ("connector disable printers", "put_connector"),
+        ("connector delete printers", "delete_connector"),
+        ("domain remove corp.example", "delete_domain"),
+        ("credential delete mfp", "delete_credential"),
+        ("credential disable mfp", "put_credential"),
+        ("history undo 41", "undo"),
+        ("history rollback 36", "rollback"),
+    ] {
+        if call != "put_credential" {
+            bench.fake.says(call, Ok(tried.clone()));
+        }
+        let shown = bench.answers(200, "NO_COLOR=1", line, "no\n");
+        for part in ["This would stop 1 device", "10.20.31.7 (mfp-3)", "was not confirmed"] {
+            assert!(shown.contains(part), "{line}: {shown}");
+        }
+        let [asked] = &bench.fake.asked(call)[..] else { panic!("{line} has made its change") };
+        assert!(asked["options"]["dry_run"] == true && asked["options"]["names_devices"] == true, "{line}: {asked}");
+    }
 }
 
 #[test]

@@ -39,7 +39,11 @@ impl<M: Message + Default + 'static> Payload for M {}
 
 /// A request that has `dry_run`, `reason` and the other options of a change.
 pub trait HasWriteOptions {
-    fn set_options(&mut self, options: v1::WriteOptions);
+    fn options_mut(&mut self) -> &mut v1::WriteOptions;
+
+    fn set_options(&mut self, options: v1::WriteOptions) {
+        *self.options_mut() = options;
+    }
 }
 
 impl<Q: Payload, R: Payload> Rpc<Q, R> {

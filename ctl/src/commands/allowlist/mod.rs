@@ -30,9 +30,10 @@ use super::shared::noun::suggest;
 use super::shared::ranges::pages;
 use super::shared::usage::note_missing;
 use crate::client::Client;
+use crate::commands::shared::effects;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
-use crate::mutation::{Deed, WriteFlags, confirm_gains, finish};
+use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Cell, Rows, Tone, addresses, ago, due, or_dash, short_time};
 
 /// `allowlist …`.
@@ -436,15 +437,8 @@ async fn remove(args: RemoveArgs, console: &Console) -> Result<Exit, Failure> {
         options: Some(args.write.options_at_risk(args.accept_risk)?),
     };
     let mut client = console.client().await?;
-    if !args.write.dry_run {
-        let mut trial = request.clone();
-        trial.options.get_or_insert_default().dry_run = true;
-        // A refusal is reported by the change itself.
-        if let Ok(tried) = client.write(rpc::RemoveAllowlistEntries, &trial).await {
-            let what = format!("removing {} from connector \"{}\"", counted(&ranges), args.connector);
-            confirm_gains(console, &tried, &what)?;
-        }
-    }
+    let what = format!("removing {} from connector \"{}\"", counted(&ranges), args.connector);
+    effects::ask_first(console, &mut client, rpc::RemoveAllowlistEntries, &request, &what).await?;
     let reply = client.write(rpc::RemoveAllowlistEntries, &request).await;
     match reply {
         Ok(reply) => {

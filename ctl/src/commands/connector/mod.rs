@@ -24,9 +24,10 @@ use super::shared::dropped;
 use super::shared::noun::suggest;
 use super::shared::usage::note_missing;
 use crate::client::Client;
+use crate::commands::shared::effects;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
-use crate::mutation::{Deed, WriteFlags, confirm_gains, finish};
+use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{Format, Rows, ago, or_dash, size};
 use flags::ConnectorFlags;
 use lookup::{CONNECTOR, find, names, with_usage};
@@ -211,7 +212,7 @@ async fn set(args: SetArgs, console: &Console) -> Result<Exit, Failure> {
     }
     let request = PutConnectorRequest { connector: Some(connector), create: false, options: Some(options) };
     let deed = Deed::new("connector-set", "connector", &args.name, "changed");
-    ask_first(console, &mut client, &request, &what).await?;
+    effects::ask_first(console, &mut client, rpc::PutConnector, &request, &what).await?;
     put(console, &mut client, request, &args.write, deed).await
 }
 
@@ -252,27 +253,10 @@ async fn switch(args: NamedArgs, console: &Console, enabled: bool) -> Result<Exi
     let deed = Deed::new(schema, "connector", &args.name, done);
     let mut client = console.client().await?;
     if !enabled {
-        ask_first(console, &mut client, &request, &format!("disabling connector \"{}\"", args.name)).await?;
+        let what = format!("disabling connector \"{}\"", args.name);
+        effects::ask_first(console, &mut client, rpc::PutConnector, &request, &what).await?;
     }
     put(console, &mut client, request, &args.write, deed).await
-}
-
-/// Asks before a change after which more addresses may relay.
-async fn ask_first(
-    console: &Console,
-    client: &mut Client,
-    request: &PutConnectorRequest,
-    what: &str,
-) -> Result<(), Failure> {
-    let mut trial = request.clone();
-    if std::mem::replace(&mut trial.options.get_or_insert_default().dry_run, true) {
-        return Ok(());
-    }
-    // A refusal is reported by the change itself.
-    match client.write(rpc::PutConnector, &trial).await {
-        Ok(tried) => confirm_gains(console, &tried, what),
-        Err(_) => Ok(()),
-    }
 }
 
 async fn put(
@@ -298,17 +282,13 @@ async fn delete(args: NamedArgs, console: &Console) -> Result<Exit, Failure> {
     let request = NameRequest { name: name.clone(), options: Some(options) };
     if !write.dry_run {
         let what = format!("deleting connector \"{name}\"");
-        let mut trial = request.clone();
-        trial.options.get_or_insert_default().dry_run = true;
-        let tried = match client.write(rpc::DeleteConnector, &trial).await {
+        let tried = match client.write(rpc::DeleteConnector, &effects::trial(console, &request)).await {
             Ok(tried) => tried,
             Err(failure) => return Err(suggest(CONNECTOR, failure, &name, names(&mut client)).await),
         };
-        if tried.gains.is_empty() {
-            console.confirm(&what, "the next wider range takes over its clients; without one they are refused")?;
-        } else {
-            confirm_gains(console, &tried, &what)?;
-        }
+        let mut lines = vec!["the next wider range takes over its clients; without one they are refused".to_owned()];
+        lines.extend(effects::in_words(&tried.gains, tried.stopped.as_ref()));
+        console.confirm(&what, &lines.join("\n"))?;
     }
     match client.write(rpc::DeleteConnector, &request).await {
         Ok(reply) => {

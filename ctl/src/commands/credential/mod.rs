@@ -23,6 +23,7 @@ use super::shared::messages::recipients;
 use super::shared::noun::{Noun, suggest};
 use super::shared::usage::{note_missing, seen};
 use crate::client::Client;
+use crate::commands::shared::effects;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
@@ -257,6 +258,11 @@ async fn put(
 ) -> Result<Exit, Failure> {
     let user = request.credential.as_ref().map(|credential| credential.user.clone()).unwrap_or_default();
     let mut client = console.client().await?;
+    if console.asks() && !request.create && !write.dry_run {
+        // The change itself reports a refusal.
+        let tried = client.write(rpc::PutCredential, &effects::trial(console, &request)).await.unwrap_or_default();
+        effects::confirm(console, &tried.write.unwrap_or_default(), &format!("changing credential \"{user}\""))?;
+    }
     let reply = client.write(rpc::PutCredential, &request).await;
     let PutCredentialReply { write: written, generated_password } = match reply {
         Ok(reply) => reply,
@@ -286,6 +292,10 @@ async fn delete(args: NamedArgs, console: &Console) -> Result<Exit, Failure> {
     let NamedArgs { user, write } = args;
     let mut client = console.client().await?;
     let request = NameRequest { name: user.clone(), options: Some(write.options(false)) };
+    if console.asks() {
+        let what = format!("deleting credential \"{user}\"");
+        effects::ask_first(console, &mut client, rpc::DeleteCredential, &request, &what).await?;
+    }
     match client.write(rpc::DeleteCredential, &request).await {
         Ok(reply) => {
             let deed = Deed::new("credential-delete", CREDENTIAL.name, &user, "deleted");
