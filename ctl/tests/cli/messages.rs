@@ -321,9 +321,10 @@ fn a_queue_rule_needs_a_filter() {
     let asked = &bench.fake.asked("add_queue_rule")[0];
     assert_eq!((&asked["action"], &asked["lasts_secs"]), (&json!("hold"), &json!(7200)));
     assert_eq!(asked["filter"]["domain"], json!("partner.example"));
-    // Rules that return messages, or redirect all of them, ask for confirmation; a dry run does not.
+    // Rules that return messages, or redirect or refuse all of them, ask for confirmation; a dry run does not.
     bench.run("queue rules add bounce --all").exits(2);
     bench.run("queue rules add redirect --all --to backup.example").exits(2);
+    bench.run("queue rules add reject --all").exits(2);
     bench.run("queue redirect --all --to backup.example").exits(2);
     bench.run("queue rules add bounce --all --dry-run").exits(0);
     assert_eq!(bench.fake.asked("add_queue_rule").len(), 2);

@@ -3,8 +3,9 @@
 use posthouse_client::advice::{remedy_out, warning_out};
 use posthouse_policy::advice::{Remedy, Warning, WarningKind, command};
 use posthouse_proto::v1::{
-    AllowlistEntry, ExplainCandidate, ExplainIpReply, Front, FrontReport, ListAllowlistEntriesReply,
-    PutCredentialReply, QueueChangeReply, QueueSummaryReply, StoppedDevice, StoppedDevices, VirtualAddress,
+    AddressRule, AllowlistEntry, ExplainCandidate, ExplainIpReply, Front, FrontReport, ListAddressRulesReply,
+    ListAllowlistEntriesReply, PutCredentialReply, QueueChangeReply, QueueSummaryReply, StoppedDevice, StoppedDevices,
+    VirtualAddress,
 };
 
 use super::*;
@@ -137,6 +138,22 @@ fn a_terminal_is_asked_before_devices_stop() {
         let [asked] = &bench.fake.asked(call)[..] else { panic!("{line} has made its change") };
         assert!(asked["options"]["dry_run"] == true && asked["options"]["names_devices"] == true, "{line}: {asked}");
     }
+}
+
+#[test]
+fn a_terminal_is_asked_before_an_alias_loses_a_target() {
+    let bench = Bench::new();
+    bench.writes(&[]);
+    let root = AddressRule { pattern: "root".into(), to: vec!["ops@corp.example".into()], ..AddressRule::default() };
+    bench.fake.says("list_address_rules", Ok(ListAddressRulesReply { rules: vec![root], ..Default::default() }));
+    bench.fake.says("put_address_rules", Ok(written()));
+
+    let shown = bench.answers(200, "NO_COLOR=1", "alias add root --to oncall@corp.example", "no\n");
+    assert!(shown.contains("removes ops@corp.example") && shown.contains("was not confirmed"), "{shown}");
+    assert!(bench.fake.asked("put_address_rules").is_empty());
+
+    bench.answers(200, "NO_COLOR=1", "alias add root --to oncall@corp.example --to ops@corp.example", "no\n");
+    assert_eq!(bench.fake.asked("put_address_rules").len(), 1);
 }
 
 #[test]

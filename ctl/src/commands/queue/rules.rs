@@ -119,6 +119,10 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
         let told = format!("{to} gets them, whatever their recipients are");
         console.confirm("redirecting every message of the cluster as long as the rule lasts", &told)?;
     }
+    if action == Action::Reject && origin.is_empty() && !write.dry_run {
+        let told = "every client gets 550, and devices do not send their messages again";
+        console.confirm("refusing every message of the cluster as long as the rule lasts", told)?;
+    }
     let filter = QueueRequest { all, ..origin.request() };
     let request = AddQueueRuleRequest {
         filter: Some(filter.clone()),

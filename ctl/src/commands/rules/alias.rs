@@ -7,12 +7,12 @@ use posthouse_client::address_rules::{Rules, batches, message, stored};
 use posthouse_policy::address::{AddressPattern, AddressRule, MapKind, RuleError, RuleKey, Target};
 use posthouse_policy::state::ADDRESS_RULES_MAX;
 use posthouse_proto::rpc;
-use posthouse_proto::v1::{PutAddressRulesRequest, WriteReply};
+use posthouse_proto::v1::{self, PutAddressRulesRequest, WriteReply};
 
 use super::alias_file;
-use crate::commands::shared::address_rules;
 use crate::commands::shared::messages::recipients;
 use crate::commands::shared::noun::Noun;
+use crate::commands::shared::{address_rules, dropped};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
@@ -171,6 +171,18 @@ pub(crate) async fn run_rewrite(command: RewriteCommand, console: &Console) -> R
     }
 }
 
+/// Rules that the question before a replacement names.
+const NAMED_MAX: usize = 10;
+
+/// The targets that the stored rule `old` loses to a rule of the same pattern.
+fn dropped_targets(old: &v1::AddressRule, rules: &Rules) -> Option<String> {
+    let (key, old) = stored(old)?;
+    let new = rules.get(&key)?;
+    let gone = old.to.iter().filter(|target| !new.to.contains(target));
+    let line = dropped::line("to", gone.map(ToString::to_string).collect())?;
+    Some(format!("{key}: {line}"))
+}
+
 async fn add(
     kind: MapKind,
     rules: &Rules,
@@ -192,6 +204,11 @@ async fn add(
         })?;
     }
     let mut client = console.client().await?;
+    if console.asks() && !write.dry_run {
+        let listed = address_rules::list(&mut client, kind).await?.rules;
+        let lines: Vec<String> = listed.iter().filter_map(|old| dropped_targets(old, rules)).take(NAMED_MAX).collect();
+        dropped::confirm(console, &format!("replacing an existing {noun}"), &lines)?;
+    }
     let (mut all, mut added) = (WriteReply::default(), 0);
     let batches = batches(rules.iter());
     if batches.len() > 1 {
