@@ -1462,8 +1462,8 @@ pub const ALL: &[ProblemCode] = &[
         "PH-TLS-002",
         Exit::Invalid,
         "The server certificate cannot be made.",
-        "A value of --smtp-name is neither a host name nor an address.",
-        "Correct --smtp-name.",
+        "A value of --smtp-name is neither a host name nor an address, or the name belongs to an imported certificate.",
+        "Correct --smtp-name, or choose another name.",
     ),
     row(
         "PH-TLS-003",
@@ -1476,8 +1476,8 @@ pub const ALL: &[ProblemCode] = &[
         "PH-TLS-004",
         Exit::No,
         "The certificate is in use.",
-        "A connector or a route uses it, and no other certificate has that name.",
-        "First: posthousectl connector set NAME --tls-certificate-name OTHER, or route set.",
+        "A connector or a route uses it, and no other certificate has that name. The last certificate is always in use.",
+        "First: posthousectl connector set NAME --tls-certificate-name OTHER, or route set; or import another certificate.",
     ),
     row(
         "PH-TLS-005",

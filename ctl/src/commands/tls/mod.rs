@@ -254,7 +254,10 @@ async fn issue(args: IssueArgs, console: &Console) -> Result<Exit, Failure> {
     let IssueArgs { name, smtp_name, key_type, write } = args;
     let mut client = console.client().await?;
     let before = certificates(&mut client).await?.certificates.into_iter().find(|certificate| certificate.name == name);
-    if let Some(foreign) = before.filter(|certificate| !certificate.own_ca && !write.dry_run) {
+    let imported = before.filter(|certificate| !certificate.own_ca);
+    if let Some(foreign) = &imported
+        && !write.dry_run
+    {
         console.confirm(
             &format!("replacing certificate \"{name}\" of \"{}\"", foreign.issuer),
             "this cannot be undone, and clients that do not trust the cluster's CA refuse the new certificate",
@@ -264,6 +267,7 @@ async fn issue(args: IssueArgs, console: &Console) -> Result<Exit, Failure> {
         name: name.clone(),
         smtp_names: smtp_name,
         key_type,
+        replaces_imported: imported.is_some(),
         options: Some(write.options(false)),
     };
     let reply = client.write(rpc::IssueCertificate, &request).await?;

@@ -199,7 +199,7 @@ async fn dispatch(context: &Arc<Context>, actor: &Actor, change: Option<Requeste
         }
         Some(Requested::DeleteCredential(request)) => delete(request, credential::deletion).await,
         Some(Requested::ImportCertificate(request)) => tls::import(context, actor, request).await,
-        Some(Requested::DeleteCertificate(request)) => delete(request, |name| Change::DeleteCertificate { name }).await,
+        Some(Requested::DeleteCertificate(request)) => tls::delete(context, actor, request).await,
         Some(Requested::PutClientAuthorities(request)) => tls::put_client_authorities(context, actor, request).await,
         Some(Requested::SetSettings(request)) => settings::set(context, actor, request, Vec::new()).await,
         Some(Requested::PutAddressRules(request)) => address_maps::put(context, actor, request).await,

@@ -10,7 +10,7 @@ use posthouse_core::pki::{
 use posthouse_core::tls::{certified_key, client_authorities, issue_certificate};
 use posthouse_policy::advice::Warning;
 use posthouse_policy::state::{Certificate, CertificateName, Change, ClusterState, SecretName, StateView, Versioned};
-use posthouse_proto::problem::code;
+use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
@@ -21,7 +21,7 @@ use super::address_names::import_warnings;
 use crate::cluster::join::authority;
 use crate::context::Context;
 use crate::peers::ask;
-use crate::problem::{internal, invalid, not_found, reject};
+use crate::problem::{internal, invalid, not_found, problem, reject, status};
 use crate::rights::{Actor, Right};
 use crate::write::write;
 
@@ -129,14 +129,29 @@ fn check_revision(state: &ClusterState, name: &str, options: Option<&v1::WriteOp
     }
 }
 
-/// Makes a certificate that the cluster's CA signs, and stores it. One with the same name is replaced without ending
-/// sessions.
+/// Deletes a certificate. The last certificate stays: without it, connectors that require TLS would refuse all mail.
+pub(crate) async fn delete(
+    context: &Context,
+    actor: &Actor,
+    request: v1::NameRequest,
+) -> Result<v1::WriteReply, Status> {
+    let v1::NameRequest { name, options } = request;
+    if actor.view(context).state.certificates.keys().eq([&name]) {
+        let cause = "it is the last certificate, so no connector could offer TLS, and logins would be refused";
+        let fix = "first import or issue another certificate: posthousectl tls issue spare";
+        return Err(status(problem(Exit::No, "PH-TLS-004", format!("certificate \"{name}\" is in use"), cause, fix)));
+    }
+    write(context, actor, options, Change::DeleteCertificate { name }, vec![]).await
+}
+
+/// Makes a certificate that the cluster's CA signs, and stores it. A certificate with the same name is replaced without
+/// ending sessions; an imported certificate only on request, because its key cannot be restored.
 pub(crate) async fn issue(
     context: &Arc<Context>,
     actor: &Actor,
     request: v1::IssueCertificateRequest,
 ) -> Result<v1::IssueCertificateReply, Status> {
-    let v1::IssueCertificateRequest { mut name, smtp_names, key_type, options } = request;
+    let v1::IssueCertificateRequest { mut name, smtp_names, key_type, replaces_imported, options } = request;
     if name.is_empty() {
         SUBMISSION_CERTIFICATE_NAME.clone_into(&mut name);
     }
@@ -148,6 +163,14 @@ pub(crate) async fn issue(
     }
     let view = context.view();
     check_revision(&view.state, &name, options.as_ref())?;
+    let ca_pem = view.state.facts.as_ref().map_or("", |facts| &facts.ca_pem);
+    if let Some(old) = view.state.certificates.get(&name).map(|found| &found.value)
+        && !is_issued_by(&old.chain_pem, ca_pem)
+        && !replaces_imported
+    {
+        let cause = format!("it would replace the imported certificate of \"{}\", which cannot be undone", old.issuer);
+        return Err(refused(&cause, "choose another name, or set replaces_imported"));
+    }
     let wrong_name =
         |error: PkiError| refused(&error, "name host names or addresses that devices use: --smtp-name NAME");
     let names = names_to_issue(&view.state, &name, &smtp_names).map_err(wrong_name)?;

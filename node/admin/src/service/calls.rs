@@ -152,8 +152,7 @@ calls! { |context, actor, head, request|
         tls::import(context, actor, request).await
     },
     IssueCertificate: Administer => tls::issue(context, actor, request).await,
-    DeleteCertificate: Administer =>
-        write_by_name(context, actor, request, |name| Change::DeleteCertificate { name }).await,
+    DeleteCertificate: Administer => tls::delete(context, actor, request).await,
     PutClientAuthorities: Administer => tls::put_client_authorities(context, actor, request).await,
     ListFailedHandshakes: View => Ok(tls::failed_handshakes(context, request).await),
 

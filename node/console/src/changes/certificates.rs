@@ -137,8 +137,7 @@ fn free_name(base: &str, all: &[Certificate]) -> String {
 pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {
     let (name, all, host) = (visit.params.needed("name")?, all(visit).await?, console_host(visit));
     let checks = html! {
-        @if all.len() > 1 { (check(Tone::Warning, "Devices that get it now get another certificate, which they may refuse.")) }
-        @else { (check(Tone::Bad, "It is the last certificate: no connector can offer TLS without it.")) }
+        (check(Tone::Warning, "Devices that get it now get another certificate, which they may refuse."))
         @if is_only_one_for(&host, &name, &all) {
             (check(Tone::Bad, &format!("No other certificate is for {host}: you may lose access to this console there.")))
         }

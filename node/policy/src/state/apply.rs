@@ -449,11 +449,7 @@ fn delete_certificate(state: &mut ClusterState, command: &Command, name: &str) -
         ));
     }
     delete(&mut state.certificates, command, name, "certificate", "PH-TLS-001", "tls list")?;
-    let mut done = audited(AuditVerb::Deleted, ObjectKey::Certificate(name.to_owned()));
-    if state.certificates.is_empty() {
-        done.warnings.push(Warning::remark("no certificate is left: devices are no longer offered TLS"));
-    }
-    Ok(done)
+    Ok(audited(AuditVerb::Deleted, ObjectKey::Certificate(name.to_owned())))
 }
 
 fn put_domain(

@@ -167,6 +167,8 @@ fn every_route_with_every_role(site: &Site) {
                     "/change/new-directory" if method == "POST" => 422,
                     "/setup/basics" | "/change/import" | "/change/import-certificate" => 400,
                     "/change/cancel-rule" => 404,
+                    // It is the last certificate.
+                    "/change/delete-certificate" => 422,
                     _ => 200,
                 };
                 if page.status != expected {

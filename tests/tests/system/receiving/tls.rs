@@ -104,10 +104,13 @@ fn own_certificates_are_issued_again(cluster: &TestCluster) {
     holds(&["smtp.corp.example", "localhost"]);
     ctl.ok(&["settings", "reset", "virtual_addresses"]);
 
-    // After it was deleted there is no TLS, until it is issued again.
+    // The last certificate stays, because logins need TLS.
+    let advice = ctl.says("tls delete default", 1, &["PH-TLS-004", "the last certificate"]);
+    holds(&["localhost"]);
+    ctl.follow(&advice, "tls issue");
     ctl.ok(&["tls", "delete", "default"]);
-    assert!(!accepts(&ca, node.submission, "localhost"));
     ctl.ok(&["tls", "issue"]);
+    ctl.ok(&["tls", "delete", "spare"]);
     holds(&["localhost"]);
     assert!(!accepts(&ca, node.submission, "smtp.corp.example"), "the deleted one's names are forgotten");
 

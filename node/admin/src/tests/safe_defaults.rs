@@ -1,0 +1,38 @@
+//! The shortest request of a script does what the command does, and takes nothing away that it does not name.
+#![allow(clippy::unwrap_used)]
+
+use posthouse_core::pki::{Authority, DataKey, KeyType};
+use posthouse_core::tls::issue_certificate;
+use posthouse_policy::state::AdministratorRole::Admin;
+use posthouse_policy::state::Change;
+use serde_json::{Value, json};
+use time::OffsetDateTime;
+use tonic::transport::Channel;
+
+use super::access::{Member, grpc};
+use crate::carried;
+
+/// The code with which a request is refused.
+async fn refusal(channel: &Channel, call: &str, request: &Value) -> String {
+    let status = grpc(channel, call, request).await.unwrap_err();
+    carried(&status).unwrap().code
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_imported_certificate_is_replaced_on_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Member::start(dir.path()).await;
+    let admin = member.admit("anna", Admin, false, "").await;
+    let now = OffsetDateTime::now_utc();
+    let (other, _) = Authority::create("other", "id", now).unwrap();
+    let names = ["smtp.corp.example".to_owned()];
+    let certificate = issue_certificate(&other, &DataKey::generate(), "default", &names, KeyType::Ecdsa, now).unwrap();
+    member.change(Change::PutCertificate { certificate }).await;
+
+    assert_eq!(refusal(&admin, "IssueCertificate", &json!({})).await, "PH-TLS-002");
+    assert_eq!(refusal(&admin, "DeleteCertificate", &json!({"name": "default"})).await, "PH-TLS-004");
+    grpc(&admin, "IssueCertificate", &json!({"replaces_imported": true, "key_type": "ecdsa"})).await.unwrap();
+    let listed = grpc(&admin, "ListCertificates", &json!({})).await.unwrap();
+    assert_eq!(listed["certificates"][0]["own_ca"], true, "{listed}");
+    member.stop().await;
+}
