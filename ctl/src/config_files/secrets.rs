@@ -67,7 +67,8 @@ impl Secrets for Passwords {
         }
     }
 
-    /// Certificate and key of a file, if the cluster does not have this certificate: it is new or was renewed.
+    /// Certificate and key of a file, if the cluster does not have this certificate: it is new or was renewed, or the file
+    /// has more of its chain.
     ///
     /// # Errors
     /// When a file cannot be read, or has no certificate.
@@ -79,7 +80,10 @@ impl Secrets for Passwords {
         let Some((chain, key)) = &object.certificate_files else { return Ok(None) };
         let chain_pem = pem_file::certificates(chain)?;
         let is_stored = stored.and_then(Facts::of_stored).is_some_and(|stored| Some(stored) == Facts::of(&chain_pem));
-        if is_stored { Ok(None) } else { Ok(Some((chain_pem, pem_file::private_key(key)?))) }
+        let length = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).count();
+        // A node of 0.5.0 does not tell the length.
+        let is_longer = stored.is_some_and(|stored| (1..length).contains(&(stored.chain_length as usize)));
+        if is_stored && !is_longer { Ok(None) } else { Ok(Some((chain_pem, pem_file::private_key(key)?))) }
     }
 }
 

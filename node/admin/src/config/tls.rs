@@ -14,6 +14,8 @@ use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use time::OffsetDateTime;
 use tonic::Status;
 
@@ -294,7 +296,13 @@ fn certificate_out(view: &StateView, found: &Versioned<Arc<Certificate>>, ca_pem
         routes: routes.filter(|route| named_by(&route.tls_certificate_name)).map(|route| route.name.clone()).collect(),
         exchange_name: format!("<I>{}<S>{}", certificate.issuer, certificate.subject),
         own_ca: is_issued_by(&certificate.chain_pem, ca_pem),
+        chain_length: chain_length(&certificate.chain_pem),
     }
+}
+
+fn chain_length(chain_pem: &str) -> u32 {
+    let count = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).count();
+    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// Lists failed handshakes of this node, and of the others unless the request is for this node only.

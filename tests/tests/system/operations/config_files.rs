@@ -181,6 +181,28 @@ fn an_export_makes_the_same_configuration_elsewhere() {
     assert!(!left.contains_key(Path::new("connectors/erp.toml")) && left.contains_key(Path::new("mine.toml")));
 }
 
+#[test]
+#[ignore = "extended: a quick test covers its subject"]
+fn a_completed_chain_is_applied() {
+    let dir = tempfile::Builder::new().prefix("posthouse-test-").tempdir().unwrap();
+    let cluster = Small::start(dir.path(), "one");
+    let script = "new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30'
+                  $new -subj '/CN=Issuing CA' -keyout ca.key -out ca.crt
+                  $new -subj /CN=smtp.corp.example -CA ca.crt -CAkey ca.key -keyout smtp.key -out smtp.crt \\
+                      -addext subjectAltName=DNS:smtp.corp.example -addext basicConstraints=CA:FALSE
+                  cat smtp.crt ca.crt >chain.crt";
+    let made = Command::new("bash").args(["-ec", script]).current_dir(dir.path()).output().unwrap();
+    assert!(made.status.success(), "{made:?}");
+    let file = dir.path().join("relay.toml");
+
+    for (chain, length) in [("smtp.crt", 1), ("chain.crt", 2)] {
+        std::fs::write(&file, format!("[certificate.smtp]\ncert = \"{chain}\"\nkey = \"smtp.key\"\n")).unwrap();
+        cluster.ok(&format!("apply -f {}", file.display()));
+        assert_eq!(cluster.ctl.json(&["tls", "show", "smtp"])["chain_length"], length);
+        assert_eq!(cluster.ok(&format!("diff -f {}", file.display())), "no difference\n");
+    }
+}
+
 /// The text as Windows Notepad saves it: UTF-16 with a byte order mark and CRLF.
 fn notepad(text: &str) -> Vec<u8> {
     format!("\u{feff}{}", text.replace('\n', "\r\n")).encode_utf16().flat_map(u16::to_le_bytes).collect()
