@@ -194,7 +194,14 @@ impl Policy {
                 remove(&mut self.auth_mechanism, "tls");
                 remove(&mut self.auth_mechanism, "basic_auth_require_tls");
             }
-            Some(Tls::Opportunistic | Tls::Required) => add(&mut self.auth_mechanism, "tls"),
+            Some(Tls::Opportunistic | Tls::Required) => {
+                // Passwords went in clear text only because there was no TLS.
+                let protects_passwords = !has(&self.auth_mechanism, "tls") && has(&self.auth_mechanism, "basic_auth");
+                add(&mut self.auth_mechanism, "tls");
+                if protects_passwords {
+                    add(&mut self.auth_mechanism, "basic_auth_require_tls");
+                }
+            }
             None => {}
         }
     }

@@ -77,6 +77,10 @@ fn auth_required_leaves_nothing_to_anonymous_clients() {
 fn passwords_go_in_clear_only_where_tls_is_off() {
     assert_eq!(values(&create("--auth optional --tls off").auth_mechanism), ["basic_auth"]);
     assert_eq!(values(&create("--tls off").auth_mechanism), ["none"]);
+
+    let without_tls = create("--auth optional --tls off");
+    let with_tls = flags("--tls opportunistic").connector("x", Some(&without_tls)).unwrap();
+    assert_eq!(values(&with_tls.auth_mechanism), ["basic_auth", "tls", "basic_auth_require_tls"]);
 }
 
 #[test]
