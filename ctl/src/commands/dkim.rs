@@ -291,8 +291,8 @@ async fn check(console: &Console, client: &mut Client, domain: String) -> Result
         rows
     })?;
     complete(&reply.unreachable, "its name servers were not asked")?;
-    // Only keys that sign need a record.
-    let is_good = reply.keys.iter().all(|key| key.found || !key.signs);
+    // A key that was replaced needs no record.
+    let is_good = reply.keys.iter().all(|key| key.found || !(key.signs || key.is_next));
     Ok(if is_good { Exit::Done } else { Exit::No })
 }
 

@@ -215,11 +215,13 @@ pub(crate) async fn check(
         return Err(missing(&domain));
     }
     let here = async {
-        let keys = wanted.iter().flat_map(|dkim| dkim.keys.iter().map(|key| (dkim.domain.as_str(), key)));
-        futures_util::future::join_all(keys.map(|(domain, key)| async move {
-            let (found, result) = look_up(context, domain, key).await;
+        let keys = wanted.iter().flat_map(|dkim| dkim.keys.iter().map(move |key| (*dkim, key)));
+        futures_util::future::join_all(keys.map(|(dkim, key)| async move {
+            let (found, result) = look_up(context, &dkim.domain, key).await;
+            let (_, next) = pair(dkim, key.algorithm);
+            let is_next = next.is_some_and(|next| next.selector == key.selector);
             let (node, selector) = (context.node_name.clone(), key.selector.clone());
-            v1::CheckedDkimKey { node, domain: domain.to_owned(), selector, found, signs: key.signs, result }
+            v1::CheckedDkimKey { node, domain: dkim.domain.clone(), selector, found, signs: key.signs, is_next, result }
         }))
         .await
     };

@@ -181,6 +181,7 @@ fn rotation_waits_for_the_record(cluster: &TestCluster, records: &mut Records) {
     assert_eq!(next.0, "next._domainkey.corp.example");
     let (code, said) = cluster.ctl.fails(&["dkim", "rotate", "corp.example", "--finish"]);
     assert!(code == 1 && said.contains("PH-DKIM-005"), "{code} {said}");
+    cluster.ctl.says("dkim check corp.example", 1, &["next"]);
     send(cluster, "a@partner.example", "before");
     assert!(!String::from_utf8_lossy(&in_sink(cluster, "before")).contains("s=next;"));
     cluster.ctl.ok(&["dkim", "rotate", "corp.example", "--finish", "--force"]);
