@@ -50,7 +50,8 @@ pub(super) async fn run(args: CheckArgs, destroy: bool, console: &Console) -> Re
         let cause = "a context reaches any node of the cluster";
         return Err(Failure::usage("name the node", cause, "posthousectl node list shows the names"));
     }
-    let request = CheckNodeRequest { node: args.name.unwrap_or_default(), destroy, whole_machine: !args.node_only };
+    let request =
+        CheckNodeRequest { node: args.name.unwrap_or_default(), destroy, whole_machine: Some(!args.node_only) };
     let (began, patience, mut noted) = (Instant::now(), args.wait.unwrap_or_default(), None::<Instant>);
     loop {
         let answer = client.read(rpc::CheckNode, &request).await;

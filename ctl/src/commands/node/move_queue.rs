@@ -88,7 +88,7 @@ pub(super) async fn until_moved(client: &mut Client, name: &str, patience: Durat
 /// # Errors
 /// When the cluster does not answer.
 pub(super) async fn tell_whether_it_may_stop(client: &mut Client, name: &str) -> Result<Exit, Failure> {
-    let request = CheckNodeRequest { node: name.to_owned(), destroy: false, whole_machine: true };
+    let request = CheckNodeRequest { node: name.to_owned(), destroy: false, whole_machine: Some(true) };
     let began = Instant::now();
     let verdict = loop {
         let reply = client.read(rpc::CheckNode, &request).await?;

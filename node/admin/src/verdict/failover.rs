@@ -32,7 +32,7 @@ enum Standby {
 /// The answer to `CheckNode`. What only concerns the whole machine is no obstacle for a restart of the node.
 pub(crate) async fn check(context: &Context, request: v1::CheckNodeRequest) -> Result<v1::CheckNodeReply, Status> {
     let Safety { node, mut obstacles, cost } = safety::check(context, &request).await?;
-    if request.whole_machine {
+    if request.whole_machine.unwrap_or(true) {
         obstacles.extend(of_machine(context, &node).await);
     }
     pods::adapt(&mut obstacles);

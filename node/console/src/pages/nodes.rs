@@ -99,7 +99,7 @@ async fn switch_off(visit: &Visit, status: &ClusterStatusReply, name: &str) -> M
         }
         _ if !is_empty => not_yet(&sentence(&left.words(name))),
         _ => {
-            let request = v1::CheckNodeRequest { node: name.to_owned(), destroy: false, whole_machine: true };
+            let request = v1::CheckNodeRequest { node: name.to_owned(), destroy: false, whole_machine: Some(true) };
             visit
                 .ask(rpc::CheckNode, &request)
                 .await

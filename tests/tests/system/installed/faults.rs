@@ -32,6 +32,11 @@ fn the_last_keepalived_keeps_its_machine_on(site: &Site) {
     on_others("sudo systemctl stop keepalived");
     machine.until(&format!("({question} || true) | grep 'is the last front'"));
     assert!(machine.fails(&question).contains("systemctl status keepalived"));
+    machine.run(&format!(
+        r#"posthousectl api-token create reboots --role viewer
+           curl -sS --insecure -H "Authorization: Bearer $(grep -o 'PHT1-[^"]*' reboots.toml)" \
+               https://smtp.corp.example:8443/api/v1/CheckNode -d '{{"node": "{last}"}}' | grep 'is the last front'"#
+    ));
     machine.run("posthousectl status --strict | grep 'tolerates no'");
     machine.run(&format!("{question} --node-only --wait 1m; curl --fail --silent http://127.0.0.1:9180/ok-to-stop"));
 
