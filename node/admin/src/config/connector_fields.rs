@@ -1,19 +1,42 @@
 //! Receive connectors in the API: the settings of their table, and what a request or an answer has beside them.
 
+use std::collections::HashSet;
+
 use posthouse_client::connector::rights_out;
 use posthouse_policy::connector::{Principal, ReceiveConnector, Right, effective_rights};
 use posthouse_policy::setting::Record;
-use posthouse_policy::state::{StateView, Versioned};
+use posthouse_policy::state::{AllowlistEntry, ClusterState, StateView, Versioned};
 use posthouse_proto::v1;
 use posthouse_proto::words::RelayScope;
 use posthouse_runtime::clock::now_ms;
 use tonic::Status;
 
 use crate::convert::{merge_settings, strings};
+use crate::problem::invalid;
 
 const INVALID: &str = "PH-CONN-003";
 /// Ranges of one connector in an answer, because a million would exceed gRPC's message size. `allowlist list` has all.
 const RANGES_SHOWN: usize = 1000;
+
+/// Refuses the truncated ranges of an answer as the new ranges, because all other ranges would be removed.
+pub(super) fn check_ranges_are_whole(state: &ClusterState, from: &v1::Connector) -> Result<(), Status> {
+    let Some(sent) = &from.remote_ip_ranges else { return Ok(()) };
+    let Some(first_unshown) = state.ranges_of(&from.name).nth(RANGES_SHOWN) else { return Ok(()) };
+    let sent: HashSet<&str> = sent.values.iter().map(String::as_str).collect();
+    let is_sent = |entry: &AllowlistEntry| sent.contains(entry.range.to_string().as_str());
+
+    // A script sends the whole answer back, or only its list with a further range.
+    let is_an_answer = from.range_count > 0 || state.ranges_of(&from.name).take(RANGES_SHOWN).all(is_sent);
+    if is_sent(first_unshown) || !is_an_answer {
+        return Ok(());
+    }
+    Err(invalid(
+        INVALID,
+        format!("the ranges of connector \"{}\" are incomplete", from.name),
+        format!("an answer has only the first {RANGES_SHOWN} ranges, and all other ranges would be removed"),
+        "leave remote_ip_ranges out, and change ranges by AddAllowlistEntries and RemoveAllowlistEntries",
+    ))
+}
 
 /// Changes the parameters that a request names and keeps the others.
 pub(super) fn merge_connector(

@@ -36,3 +36,26 @@ async fn an_imported_certificate_is_replaced_on_request() {
     assert_eq!(listed["certificates"][0]["own_ca"], true, "{listed}");
     member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_truncated_list_of_ranges_removes_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Member::start(dir.path()).await;
+    let admin = member.admit("anna", Admin, false, "").await;
+    let ranges: Vec<String> = (0..1001).map(|number| format!("10.1.{}.{}", number / 250, number % 250 + 1)).collect();
+    let with = |ranges: &[String]| json!({"connector": {"name": "many", "remote_ip_ranges": ranges}});
+    let mut create = with(&ranges);
+    create["create"] = true.into();
+    grpc(&admin, "PutConnector", &create).await.unwrap();
+
+    let listed = grpc(&admin, "ListConnectors", &json!({})).await.unwrap();
+    let answer = listed["connectors"].as_array().unwrap().iter().find(|connector| connector["name"] == "many").unwrap();
+    let mut shown: Vec<String> = serde_json::from_value(answer["remote_ip_ranges"].clone()).unwrap();
+    shown.push("10.2.0.1".to_owned());
+    assert_eq!(refusal(&admin, "PutConnector", &json!({"connector": answer})).await, "PH-CONN-003");
+    assert_eq!(refusal(&admin, "PutConnector", &with(&shown)).await, "PH-CONN-003");
+
+    grpc(&admin, "PutConnector", &with(&ranges)).await.unwrap();
+    grpc(&admin, "PutConnector", &with(&ranges[..2])).await.unwrap();
+    member.stop().await;
+}
