@@ -348,13 +348,6 @@ const REPLIES: &[KnownReply] = &[
         "posthousectl session refused --client-ip ADDRESS; posthousectl credential show USER",
     ),
     known(
-        "550 5.1.1",
-        "",
-        "The smart host of the route refuses this recipient.",
-        "It has answered twice that the address does not exist. Clients learn it at once, for half an hour.",
-        "posthousectl route refused; if the mailbox exists by now: posthousectl route forget NAME --recipient ADDRESS",
-    ),
-    known(
         "550 5.6.0",
         "",
         "The message has a NUL character.",

@@ -57,9 +57,9 @@ pub(crate) enum RouteCommand {
     Remove(RemoveArgs),
     /// Show the next hop of an address; --connect also logs in
     Test(TestArgs),
-    /// Show what smart hosts refuse, so that clients are refused at once
+    /// Show the size limits of smart hosts, above which clients are refused at once
     Refused(RefusedArgs),
-    /// Forget what smart hosts refuse
+    /// Forget the size limits of smart hosts
     Forget(ForgetArgs),
 }
 

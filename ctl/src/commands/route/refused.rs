@@ -1,5 +1,5 @@
-//! `route refused` and `route forget`: what smart hosts refuse, as deliveries have shown. Clients are refused at once
-//! then.
+//! `route refused` and `route forget`: the size limits of smart hosts, as deliveries have shown. Clients with larger
+//! messages are refused at once.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +23,8 @@ use crate::output::{self, Format, Rows, due, size};
   posthousectl route refused
   posthousectl route refused corp.example
 
-Clients are refused at once if all smart hosts of a route have a smaller size limit, or have refused the recipient as \
-unknown twice. Each node learns from its own deliveries, and forgets after a restart.")]
+Clients are refused at once if all smart hosts of a route have a smaller size limit. Each node learns from its \
+own deliveries, and forgets after a restart.")]
 pub(crate) struct RefusedArgs {
     /// Name of the route [default: all]
     route: Option<String>,
@@ -33,16 +33,12 @@ pub(crate) struct RefusedArgs {
 /// Options of `route forget`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  posthousectl route forget corp.example --recipient new@corp.example
   posthousectl route forget corp.example
 
-For a mailbox that exists by now. The next message goes to the smart host again, on every node.")]
+For a size limit that was raised. The next message goes to the smart host again, on every node.")]
 pub(crate) struct ForgetArgs {
     /// Name of the route
     route: String,
-    /// Only this address
-    #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
-    recipient: String,
 }
 
 pub(in crate::commands) async fn list(
@@ -56,7 +52,7 @@ pub(in crate::commands) async fn list(
         Ok(reply) => reply,
         Err(failure) => return Err(suggest(ROUTE, failure, &route, names(client)).await),
     };
-    console.out.list("route-refused", &reply, "refusals", "recipient", || rows(&reply.refusals))?;
+    console.out.list("route-refused", &reply, "refusals", "route", || rows(&reply.refusals))?;
     complete(&reply.unreachable, "what its smart hosts refuse is not shown")
 }
 
@@ -65,11 +61,8 @@ fn rows(refusals: &[LearnedRefusal]) -> Rows {
     for refusal in merged(refusals) {
         rows.push([
             refusal.route.clone(),
-            match refusal.recipient.as_str() {
-                "" => format!("more than {}", size(refusal.size_max)),
-                recipient => recipient.to_owned(),
-            },
-            if refusal.until.is_empty() { "not refused".to_owned() } else { due(&refusal.until) },
+            format!("more than {}", size(refusal.size_max)),
+            due(&refusal.until),
             refusal.detail.clone(),
             refusal.node.clone(),
         ]);
@@ -81,7 +74,7 @@ fn rows(refusals: &[LearnedRefusal]) -> Rows {
 fn merged(refusals: &[LearnedRefusal]) -> Vec<LearnedRefusal> {
     let mut alike = BTreeMap::<_, Vec<&LearnedRefusal>>::new();
     for one in refusals {
-        alike.entry((&one.route, &one.recipient, one.size_max, one.until.is_empty())).or_default().push(one);
+        alike.entry((&one.route, one.size_max)).or_default().push(one);
     }
     let merge = |group: Vec<&LearnedRefusal>| {
         let node = group.iter().map(|one| one.node.as_str()).collect::<Vec<_>>().join(", ");
@@ -97,7 +90,7 @@ pub(in crate::commands) async fn forget(
 ) -> Result<Exit, Failure> {
     let route = named(&args.route);
     let request =
-        ForgetLearnedRefusalsRequest { this_node_only: false, route: route.clone(), recipient: args.recipient };
+        ForgetLearnedRefusalsRequest { this_node_only: false, route: route.clone() };
     let reply = match client.write(rpc::ForgetLearnedRefusals, &request).await {
         Ok(reply) => reply,
         Err(failure) => return Err(suggest(ROUTE, failure, &route, names(client)).await),

@@ -31,7 +31,7 @@ const NOTES_MAX: usize = 8;
 
 /// The reply that a device gets because the next hops of the route would refuse the message. The last argument is its
 /// size.
-pub(crate) type NextHopRefusal<'a> = &'a dyn Fn(&SendConnector, &Mailbox, Option<u64>) -> Option<Reply>;
+pub(crate) type NextHopRefusal<'a> = &'a dyn Fn(&SendConnector, u64) -> Option<Reply>;
 
 /// Explains what would happen to mail from a device, as far as this node knows. `account` is that of the request's
 /// user in a directory.
@@ -177,7 +177,7 @@ pub(crate) fn explain_ip(
     let refused_by = recipients.iter().filter_map(ForwardPath::mailbox).find_map(|recipient| {
         let message = MessageFacts { domain: recipient.domain(), sender, connector: &name };
         let route = view.certain_route(message)?;
-        next_hop_refusal(route, recipient, request.size).map(|refusal| (route, refusal))
+        next_hop_refusal(route, request.size?).map(|refusal| (route, refusal))
     });
     let refused_by = refused_by.filter(|_| answer.accepted && !is_list);
     let refused_by_next_hop = refused_by.is_some();

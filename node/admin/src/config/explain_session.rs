@@ -270,7 +270,7 @@ mod tests {
                 recipients: vec![recipient.to_owned()],
                 ..v1::ExplainIpRequest::default()
             };
-            explain_ip(&view(connector.clone()), &request, None, &Default::default(), &|_, _, _| None)
+            explain_ip(&view(connector.clone()), &request, None, &Default::default(), &|_, _| None)
         };
         let (helo, sender, recipient) = ("practice-.corp.example", "a@corp.example", "b@partner.example");
         let reply = ask(&connector, helo, "root", recipient).unwrap();

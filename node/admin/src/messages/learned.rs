@@ -1,4 +1,4 @@
-//! What next hops refuse, as deliveries of all nodes have shown: listed, forgotten, and explained for one device.
+//! The sizes that next hops refuse, as deliveries of all nodes have shown: listed, forgotten, and explained for one device.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,17 +32,18 @@ pub(crate) async fn list(
     let here = context.queue.learned_refusals(route).into_iter().map(|one| v1::LearnedRefusal {
         node: context.node_name.clone(),
         route: one.route,
-        recipient: one.recipient.unwrap_or_default(),
+        recipient: String::new(),
         size_max: one.size_max,
-        until: one.applies_for.map(|time| rfc3339(now_ms().saturating_add(millis(time)))).unwrap_or_default(),
-        detail: one.detail,
+        until: rfc3339(now_ms().saturating_add(millis(one.applies_for))),
+        detail: "the limit in its reply to EHLO".to_owned(),
     });
     let mut reply = v1::ListLearnedRefusalsReply { refusals: here.collect(), unreachable: Vec::new() };
     if !request.this_node_only {
         let asked = v1::ListLearnedRefusalsRequest { this_node_only: true, ..request.clone() };
         let (came, unreachable) = ask(context, "", rpc::ListLearnedRefusals, &asked).await;
-        reply.refusals.extend(came.into_iter().flat_map(|other| other.refusals));
-        reply.refusals.sort_by(|a, b| (&a.route, &a.recipient, &a.node).cmp(&(&b.route, &b.recipient, &b.node)));
+        // Nodes of version 0.5.0 also list recipients.
+        reply.refusals.extend(came.into_iter().flat_map(|other| other.refusals).filter(|one| one.size_max > 0));
+        reply.refusals.sort_by(|a, b| (&a.route, &a.node).cmp(&(&b.route, &b.node)));
         reply.unreachable = unreachable;
     }
     Ok(reply)
@@ -58,9 +59,7 @@ pub(crate) async fn forget(
     request: v1::ForgetLearnedRefusalsRequest,
 ) -> Result<v1::ForgetLearnedRefusalsReply, Status> {
     known_route(context, &request.route)?;
-    let recipient = request.recipient.trim().trim_start_matches('<').trim_end_matches('>');
-    let recipient = Some(recipient).filter(|recipient| !recipient.is_empty());
-    let forgotten = context.queue.forget_refusals(&request.route, recipient) as u64;
+    let forgotten = u64::from(context.queue.forget_refusal(&request.route));
     let mut reply = v1::ForgetLearnedRefusalsReply { forgotten, unreachable: Vec::new() };
     if !request.this_node_only {
         let asked = v1::ForgetLearnedRefusalsRequest { this_node_only: true, ..request.clone() };
@@ -94,10 +93,10 @@ pub(crate) async fn explain(
         })?),
         false => None,
     };
-    let reply = explain_ip(&view, &request, account.as_deref(), &context.quotas, &|route, recipient, size| {
-        context.queue.next_hop_refusal(route, recipient, size)
+    let reply = explain_ip(&view, &request, account.as_deref(), &context.quotas, &|route, size| {
+        context.queue.next_hop_refusal(route, size)
     })?;
-    if reply.verdict() != Decision::Accept || request.recipients.is_empty() || request.this_node_only {
+    if reply.verdict() != Decision::Accept || request.recipients.is_empty() || request.size.is_none() || request.this_node_only {
         return Ok(reply);
     }
     let asked = v1::ExplainIpRequest { this_node_only: true, ..request };

@@ -270,7 +270,7 @@ fn is_allowed_now(context: &Context, view: &StateView, device: &v1::Device) -> O
         return Some(false);
     }
     let request = attempt(&device.address, Some(refusal));
-    Some(explain_ip(view, &request, None, &context.quotas, &|_, _, _| None).ok()?.verdict() == Decision::Accept)
+    Some(explain_ip(view, &request, None, &context.quotas, &|_, _| None).ok()?.verdict() == Decision::Accept)
 }
 
 /// Whether a device has paused for twice its longest pause, and at least two days. After four weeks it counts as gone.

@@ -33,7 +33,7 @@ use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::system::TcpListener;
 use posthouse_runtime::turns::{Passes, Turns};
-use posthouse_smtp::mail::{Mailbox, Reply};
+use posthouse_smtp::mail::Reply;
 use posthouse_smtp::proxy_protocol::ReplayWindow;
 use posthouse_storage::spool::Spool;
 use tokio::sync::{Semaphore, watch};
@@ -112,9 +112,8 @@ pub struct InboundOptions {
     pub find_size_refusal: FindSizeRefusal,
 }
 
-/// The reply to a recipient whose message the next hops of the route would refuse, as earlier deliveries showed. The
-/// last argument is the size that the client has declared.
-pub type FindNextHopRefusal = Arc<dyn Fn(&SendConnector, &Mailbox, Option<u64>) -> Option<Reply> + Send + Sync>;
+/// The reply to a message of this size, if the next hops of the route would refuse it.
+pub type FindNextHopRefusal = Arc<dyn Fn(&SendConnector, u64) -> Option<Reply> + Send + Sync>;
 
 /// The reply to a message of this size, which no route would take.
 pub type FindSizeRefusal = Arc<dyn Fn(&StateView, u64) -> Option<Reply> + Send + Sync>;

@@ -12,7 +12,7 @@ use posthouse_policy::limits::QuotaAccount;
 use posthouse_policy::route::{MessageFacts, QueueRule, RuledMessage, SendConnector};
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
-use posthouse_smtp::mail::{ForwardPath, Mailbox, ReversePath};
+use posthouse_smtp::mail::{ForwardPath, ReversePath};
 
 /// What decisions depend on in a session.
 pub(super) struct SessionAuth<'a> {
@@ -88,16 +88,15 @@ pub(super) fn refusing_rule<'a>(
 }
 
 /// The route of a message for this recipient, unless a queue rule sends some messages elsewhere.
-pub(super) fn route<'a, 'b>(
+pub(super) fn route<'a>(
     view: &'a StateView,
     connector: &ReceiveConnector,
     sender: &ReversePath,
-    forward_path: &'b ForwardPath,
-) -> Option<(&'a SendConnector, &'b Mailbox)> {
-    let recipient = forward_path.mailbox()?;
-    let domain = recipient.domain();
+    forward_path: &ForwardPath,
+) -> Option<&'a SendConnector> {
+    let domain = forward_path.domain()?;
     let route = view.certain_route(MessageFacts { domain, sender, connector: &connector.name })?;
-    Some((route.as_ref(), recipient))
+    Some(route.as_ref())
 }
 
 /// The credential that applies to a login: its own, or that of the first group of its account that may be used here.

@@ -469,8 +469,8 @@ impl Node {
                         outbound.learned.size_refusal(routes, size, Instant::now())
                     })
                 },
-                find_next_hop_refusal: Arc::new(move |route, recipient, size| {
-                    outbound.learned.refusal(route, recipient, size, Instant::now())
+                find_next_hop_refusal: Arc::new(move |route, size| {
+                    outbound.learned.size_refusal([route], size, Instant::now())
                 }),
             },
         );

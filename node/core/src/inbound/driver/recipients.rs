@@ -1,4 +1,4 @@
-//! Decides about `RCPT`: the rights of the client, aliases, queue rules, and what next hops are known to refuse.
+//! Decides about `RCPT`: the rights of the client, aliases, queue rules, and the size limits of next hops.
 
 use std::collections::HashSet;
 
@@ -94,10 +94,11 @@ impl Driver<'_> {
         if let Some(rule) = asked.find_map(|(sender, path)| policy::refusing_rule(view, auth, sender, path)) {
             return Some((reply::refused_by_rule(), format!("queue rule {}", rule.id)));
         }
-        // One unknown member of a list must not keep the message from the others.
+        // The route of one member of a list must not keep the message from the others.
         let [path] = paths else { return None };
-        let (route, recipient) = policy::route(view, connector, &sender, path)?;
-        let refusal = (self.shared.options.find_next_hop_refusal)(route, recipient, self.declared_size)?;
+        let size = self.declared_size?;
+        let route = policy::route(view, connector, &sender, path)?;
+        let refusal = (self.shared.options.find_next_hop_refusal)(route, size)?;
         Some((refusal, format!("the next hop of route {} would refuse it", route.name)))
     }
 }

@@ -2,16 +2,16 @@
 
 use posthouse_outbound::LearnedRefusal;
 use posthouse_policy::route::SendConnector;
-use posthouse_smtp::mail::{Mailbox, Reply};
+use posthouse_smtp::mail::Reply;
 use tokio::time::Instant;
 
 use crate::queue::handle::QueueHandle;
 
 impl QueueHandle {
-    /// The reply that a device gets for this recipient, because the next hops of `route` would refuse the message.
+    /// The reply to a message of this size, if the next hops of `route` would refuse it.
     #[must_use]
-    pub fn next_hop_refusal(&self, route: &SendConnector, recipient: &Mailbox, size: Option<u64>) -> Option<Reply> {
-        self.outbound().learned.refusal(route, recipient, size, Instant::now())
+    pub fn next_hop_refusal(&self, route: &SendConnector, size: u64) -> Option<Reply> {
+        self.outbound().learned.size_refusal([route], size, Instant::now())
     }
 
     /// All refusals, or those of one route.
@@ -20,9 +20,9 @@ impl QueueHandle {
         self.outbound().learned.refusals(route, Instant::now())
     }
 
-    /// Forgets the refusals of a route, or of one recipient there. Returns their number.
+    /// Forgets the limits of a route. Returns whether they refused messages.
     #[must_use]
-    pub fn forget_refusals(&self, route: &str, recipient: Option<&str>) -> usize {
-        self.outbound().learned.forget_route(route, recipient)
+    pub fn forget_refusal(&self, route: &str) -> bool {
+        self.outbound().learned.forget_route(route)
     }
 }

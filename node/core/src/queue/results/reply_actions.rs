@@ -11,7 +11,6 @@ use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{Domain, HopName, Reply};
 use posthouse_smtp::smtp::client::{Cause, FailedAttempt};
 use posthouse_storage::spool::{MessageRecord, Recipient, RecipientsDigest};
-use tokio::time::Instant;
 
 use super::outcomes::{AttemptResult, RecipientIndexes};
 use crate::queue::index::Job;
@@ -181,8 +180,8 @@ fn spare_provider(
     watch.sparing.refused((job.id, &mail), Refusal::new(&result.next_hop, meaning), may_be_account, now_ms())
 }
 
-/// Applies what the replies to a message show about its destination, and about the recipients of a smart host. Returns
-/// true if the message was queued again, and there is no result to record.
+/// Applies what the replies to a message show about its destination. Returns true if the message was queued again, and
+/// there is no result to record.
 pub(in crate::queue) fn note_replies(
     shared: &QueueShared,
     job: &Job,
@@ -196,14 +195,6 @@ pub(in crate::queue) fn note_replies(
         shared
             .index()
             .count_recipients(job, outcomes.iter().filter(|one| matches!(one, Outcome::Delivered { .. })).count());
-    }
-    if !route.mx {
-        let now = Instant::now();
-        for (&index, outcome) in indexes.iter().zip(outcomes) {
-            if let Some(recipient) = record.recipients.get(index).and_then(|recipient| recipient.path.mailbox()) {
-                shared.deps.outbound.learned.note_outcome(route, recipient, outcome, now);
-            }
-        }
     }
     let meaning = |outcome: &Outcome| {
         let is_repeated =
