@@ -168,7 +168,7 @@ async fn create(
         sealed_ca_key: seal(CA_KEY_CONTEXT, &ca_key)?,
         next_node_id: FIRST_NODE_ID + 1,
         created_at_ms: at_ms,
-        is_unconfigured: !has_person,
+        is_unconfigured: true,
         level: LEVEL,
         generation: 0,
         lineage: 0,

@@ -39,7 +39,7 @@ fn no_node(survey: &Survey<'_>) -> Option<Warning> {
 }
 
 fn unconfigured() -> Warning {
-    let cause = "it formed by itself, and answers 451 4.3.2 until it has its first domain, relay right or login";
+    let cause = "it answers 451 4.3.2 until it has its first domain, relay right or login";
     mail_risk(WarningKind::Unconfigured, "the cluster is not configured", cause)
         .remedy("if it is new", command!("posthousectl domain add DOMAIN"))
         .remedy(

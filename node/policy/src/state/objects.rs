@@ -34,7 +34,7 @@ pub struct ClusterFacts {
     pub next_node_id: u64,
     /// When `cluster init` ran, in unix milliseconds.
     pub created_at_ms: i64,
-    /// Whether it formed by itself, and has never had a domain, a relay right or a login. Feature level 4.
+    /// Whether it has never had a domain, a relay right or a login. Feature level 4; before level 6 only `[join]` set it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unconfigured: bool,
     /// What all members support, see [`super::LEVEL`].

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use posthouse_tests::cluster::{Ctl, Proc, free_port};
-use posthouse_tests::{Device, Outcome, TestCluster, binary, http_get, until};
+use posthouse_tests::{Device, Outcome, TestCluster, Wire, binary, http_get, until};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -55,6 +55,15 @@ fn a_new_machine_becomes_the_first_node() {
 
     ctl.ok(&["cluster", "init", "--name", "one", "--context", "one", "--smtp-name", "localhost"]);
     until(PATIENCE, "the node is ready", || (http_get(http, "/readyz").0 == 200).then_some(()));
+    // Clients keep their mail until the cluster is configured.
+    let mut wire = Wire::greeted("127.0.31.7", smtp).unwrap();
+    wire.expect_to("EHLO device.example", "250").unwrap();
+    wire.expect_to("MAIL FROM:<scan@corp.example>", "451 4.3.2").unwrap();
+    let status = || String::from_utf8(ctl.run(&["status", "-o", "json"]).stdout).unwrap();
+    assert!(status().contains("\"unconfigured\""), "{}", status());
+    ctl.ok(&["domain", "add", "corp.example"]);
+    wire.expect_to("MAIL FROM:<scan@corp.example>", "250").unwrap();
+    assert!(!status().contains("unconfigured"), "{}", status());
     // A warning remains until a postmaster address is set.
     let warnings = || ctl.json(&["cluster", "status"])["warnings"].to_string();
     assert!(warnings().contains("posthousectl settings set postmaster="), "{}", warnings());

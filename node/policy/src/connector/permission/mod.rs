@@ -478,9 +478,7 @@ impl fmt::Display for Reason {
             Principal::Authenticated => "credentials",
         };
         match *self {
-            Self::Unconfigured => {
-                f.write_str("the cluster formed by itself, and has no domain, relay right or login yet")
-            }
+            Self::Unconfigured => f.write_str("the cluster has no domain, relay right or login yet"),
             Self::TlsRequired => f.write_str("the connector requires TLS and the connection has none"),
             Self::RangeExpired => {
                 f.write_str("the matching range has expired, so the address has the rights of one that is not listed")

@@ -1,12 +1,12 @@
-//! Whether a cluster that formed by itself was ever configured. Until then it defers all mail: its nodes may have started
-//! without their disks, and a permanent refusal would make clients drop messages that the real cluster accepts.
+//! Whether a cluster was ever configured. Until then it defers all mail, because a permanent refusal would make clients
+//! drop their messages. Its administrator may not have finished, or its nodes may have started without their disks.
 
 use std::sync::Arc;
 
 use crate::state::{ClusterState, ObjectKey};
 
 impl ClusterState {
-    /// Whether the cluster formed by itself, and has never had a domain, a relay right or a login.
+    /// Whether the cluster has never had a domain, a relay right or a login.
     #[must_use]
     pub fn is_unconfigured(&self) -> bool {
         self.facts.as_ref().is_some_and(|facts| facts.is_unconfigured)
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn other_clusters_store_no_mark() {
+    fn a_cluster_without_the_mark_stays_configured() {
         let mut state = ClusterState::default();
         run(&mut state, 1, init());
         let stored = String::from_utf8(state.encode_object(&ObjectKey::Facts).unwrap()).unwrap();
