@@ -11,6 +11,7 @@ import email.header
 import email.utils
 import json
 import os
+import re
 import smtplib
 import subprocess
 import sys
@@ -121,6 +122,9 @@ def main() -> None:
         # A CR before the last CRLF would be one line end with it.
         if line_end == b"\r" and mail.data.endswith(b"\r\n\r\n"):
             line_end = b"\n"
+        # The line ends of such a message are not repaired.
+        if re.search(rb"application/\w+\r\nContent-Transfer-Encoding: binary", mail.data):
+            line_end = b"\r\n"
         relay(mail, line_end, dice.random() < 0.3)
 
 

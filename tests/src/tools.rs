@@ -11,6 +11,9 @@ use crate::faults::netns::run;
 pub use crate::needs::{cache, tools};
 use crate::repository;
 
+/// The class path of JavaMail.
+pub const JAVA_MAIL: [&str; 2] = ["/usr/share/java/javax.mail.jar", "/usr/share/java/javax.activation.jar"];
+
 /// Where `tests/third_party.sh` stores its downloads.
 pub fn third_party(name: &str) -> PathBuf {
     tools().join("third-party").join(name)

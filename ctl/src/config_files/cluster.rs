@@ -4,8 +4,10 @@ use posthouse_import::configuration::cluster::{Cluster, objects_of};
 use posthouse_import::configuration::kinds::{Kind, Listed, Objects};
 use posthouse_import::configuration::{Fields, Object};
 use posthouse_policy::address::MapKind;
+use posthouse_policy::connector::{ConnectionTimeout, ReceiveConnector};
+use posthouse_policy::setting::Record;
 use posthouse_proto::rpc;
-use posthouse_proto::v1::{Certificate, ListAllowlistEntriesRequest, ListAuditRequest, ListRequest};
+use posthouse_proto::v1::{Certificate, Connector, ListAllowlistEntriesRequest, ListAuditRequest, ListRequest};
 
 use super::secrets::Facts;
 use crate::client::Client;
@@ -46,7 +48,8 @@ async fn last_change(client: &mut Client) -> Result<u64, Failure> {
 
 async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64), Failure> {
     let all = ListRequest::default();
-    let connectors = lookup::connectors(client).await?;
+    let mut connectors = lookup::connectors(client).await?;
+    clear_old_defaults(client, &mut connectors.connectors).await?;
     let mut objects = objects_of(Listed {
         connectors: connectors.connectors,
         ranges: ranges::pages(client, ListAllowlistEntriesRequest::default()).await?.entries,
@@ -74,6 +77,24 @@ async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64)
         objects.insert((Kind::ClientCa, String::new()), Object { fields, ..Object::default() });
     }
     Ok((objects, reply.certificates, connectors.revision))
+}
+
+/// During an upgrade, a node of version 0.5.0 reports its defaults for line feeds and the timeout as if they were set.
+async fn clear_old_defaults(client: &mut Client, connectors: &mut [Connector]) -> Result<(), Failure> {
+    let rejects = |connector: &Connector| connector.bare_linefeed_rejection_enabled == Some(true);
+    if !connectors.iter().any(rejects) {
+        return Ok(());
+    }
+    let rejecting = ReceiveConnector { refuses_bare_line_ends: true, ..ReceiveConnector::default() };
+    if client.cluster_status().await?.level >= rejecting.level() {
+        return Ok(());
+    }
+    for connector in connectors {
+        connector.bare_linefeed_rejection_enabled = Some(false);
+        connector.connection_timeout_secs =
+            connector.connection_timeout_secs.and_then(|secs| ConnectionTimeout::of_old_node(secs).0);
+    }
+    Ok(())
 }
 
 /// A node of an older version has no such objects.

@@ -138,6 +138,7 @@ fn differing_servers_need_a_decision_and_each_difference_is_shown() {
     for range in ["10.20.31.70", "10.20.34.0/28", "10.20.32.7", "anonymous:accept_any_recipient"] {
         assert!(relay.contains(range), "{range}: {relay}");
     }
+    assert!(relay.contains("connection_timeout = \"10m\""), "{relay}");
     let report = std::fs::read_to_string(out.join("IMPORT.md")).unwrap();
     let certificate = "connector set erp --tls-certificate-name '<I>CN=Corp CA<S>CN=smtp.corp.example'";
     for words in ["| relay |", "10.20.31.70", "ExternalAuthoritative", "svc-payroll", certificate] {

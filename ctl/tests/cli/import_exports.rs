@@ -19,7 +19,7 @@ fn clixml_and_csv_of_powershell_are_read() {
     let connector = json!({
         "fqdn": "smtp.corp.example", "max_message_size": "50MB", "connection_timeout": "20m",
         "max_inbound_connection_per_source": 50, "permission_groups": ["anonymous_users"],
-        "rights": ["anonymous:accept_any_recipient"], "leniencies": ["repair_line_endings"],
+        "rights": ["anonymous:accept_any_recipient"],
         "remote_ip_ranges": ["10.20.31.0/26", "10.20.32.7", "10.20.33.10-10.20.33.19", "2001:db8:20::/64"],
     });
     assert_eq!(config["connector"], json!({RELAY: connector}));

@@ -78,8 +78,8 @@ const REPLIES: &[KnownReply] = &[
         "421 4.4.1",
         "",
         "The session lasted too long.",
-        "connection_timeout is reached between two messages. Clients connect again.",
-        "posthousectl connector set NAME --connection-timeout 30m",
+        "connection_timeout is reached, or the node is drained. Many programs do not send the message again.",
+        "posthousectl connector set NAME --connection-timeout 1d",
     ),
     known(
         "421 4.4.2",
@@ -87,6 +87,13 @@ const REPLIES: &[KnownReply] = &[
         "The client sends more messages per minute than its connector allows.",
         "message_rate_limit is for the whole cluster; message_rate_source selects what it counts by.",
         "posthousectl connector set NAME --message-rate-limit N",
+    ),
+    known(
+        "421 4.5.2",
+        "",
+        "The client ends its message with a dot that has LF alone before or after it.",
+        "That could hide another message in this one (SMTP smuggling), so only CR LF . CR LF ends a message.",
+        "Make the client end its lines with CR LF, as nc -C and curl --crlf do",
     ),
     known(
         "421 4.7.0",
@@ -176,8 +183,8 @@ const REPLIES: &[KnownReply] = &[
         "500 5.5.2",
         "Lines must end with CRLF",
         "A command ends in LF or CR alone.",
-        "SMTP lines end with CR LF (RFC 5321 §2.3.8).",
-        "posthousectl connector set NAME --leniencies repair_line_endings",
+        "SMTP lines end with CR LF (RFC 5321 §2.3.8). The connector is strict, or rejects bare line feeds.",
+        "posthousectl connector set NAME --leniencies repair_line_endings --bare-linefeed-rejection-enabled false",
     ),
     known(
         "500 5.5.6",
@@ -349,6 +356,13 @@ const REPLIES: &[KnownReply] = &[
     ),
     known(
         "550 5.6.0",
+        "Binary part",
+        "The message has a part with Content-Transfer-Encoding: binary, and CR or LF alone.",
+        "A repair of the line ends would damage that part.",
+        "Send the file as an attachment in base64",
+    ),
+    known(
+        "550 5.6.0",
         "",
         "The message has a NUL character.",
         "Mail must not have one (RFC 2045 §2.7).",
@@ -358,8 +372,8 @@ const REPLIES: &[KnownReply] = &[
         "550 5.6.11",
         "",
         "The message has lines that end in CR or LF alone.",
-        "They can hide another message in this one (SMTP smuggling).",
-        "posthousectl connector set NAME --leniencies repair_line_endings",
+        "The connector is strict, or rejects bare line feeds.",
+        "posthousectl connector set NAME --leniencies repair_line_endings --bare-linefeed-rejection-enabled false",
     ),
     known(
         "550 5.7.0",

@@ -12,7 +12,7 @@ use crate::proxy_protocol::{HEADER_BYTES_MAX, Parsed, parse};
 use crate::smtp::command::{Command, line_limit};
 use crate::smtp::data::{Collected, HeaderCollector};
 use crate::smtp::line::LineBuffer;
-use crate::smtp::{Action, AuthOutcome, Leniency, Mechanism, Session, SessionConfig, TlsMode, Verdict};
+use crate::smtp::{Action, AuthOutcome, Leniencies, Mechanism, Session, SessionConfig, TlsMode, Verdict};
 
 /// A parser and what it is fed with at first.
 pub struct Target {
@@ -55,6 +55,7 @@ pub const TARGETS: [Target; 7] = [
             b"\x05BDAT 6\r\nA: b\r\nBDAT 3 LAST\r\n\r\nz",
             b"\x00BDAT 0 LAST\r\n",
             b"\x02DATA\r\nA: b\r\n\r\n..\r\n.\r\nRSET\r\n",
+            b"\x01DATA\nA: b\n\nc\n.\nQUIT\n",
             b"\x07BDAT 20\r\nMAIL FROM:<a@b>\r\n\r\n.",
         ],
     },
@@ -100,11 +101,12 @@ fn pieces(data: &[u8]) -> (impl Iterator<Item = &[u8]>, &[u8]) {
 /// Lines are the same however they come, hold neither CR nor LF, and are not longer than their limit.
 pub fn line(data: &[u8]) {
     let (pieces, whole) = pieces(data);
+    let bare_lf = data.len().is_multiple_of(2);
     let read = |pieces: &mut dyn Iterator<Item = &[u8]>| {
         let (mut buffer, mut lines, mut line) = (LineBuffer::default(), Vec::new(), Vec::new());
         for piece in pieces {
             buffer.push(piece);
-            while let Some(end) = buffer.next_line(line_limit, false, &mut line) {
+            while let Some(end) = buffer.next_line(line_limit, bare_lf, &mut line) {
                 assert!(!line.contains(&b'\r') && !line.contains(&b'\n'));
                 assert!(line.len() + 2 <= line_limit(&line));
                 lines.push(end.map(|_| line.clone()));
@@ -249,14 +251,11 @@ fn converse(config: SessionConfig, start: &[u8], data: &[u8]) -> Vec<Vec<u8>> {
 /// Behind an envelope: chunks, mail data and commands in any order. What is kept is lines, and small enough.
 pub fn bdat(data: &[u8]) {
     let envelope = b"EHLO x.test\r\nMAIL FROM:<a@b.test>\r\nRCPT TO:<c@d.test>\r\n";
-    for message in converse(config(), envelope, data) {
-        assert!(is_text(&message));
-        assert!(message.len() <= 4096 + 2);
-    }
-    let mut lenient = config();
-    lenient.leniencies = Leniency::ALL.into_iter().collect();
-    for message in converse(lenient, envelope, data) {
-        assert!(is_text(&message));
+    for leniencies in [Leniencies::all(), Leniencies::default()] {
+        for message in converse(SessionConfig { leniencies, ..config() }, envelope, data) {
+            assert!(is_text(&message));
+            assert!(message.len() <= 4096 + 2);
+        }
     }
 }
 

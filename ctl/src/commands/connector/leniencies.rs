@@ -41,9 +41,6 @@ pub(crate) struct LenienciesArgs {
     since: Option<Duration>,
 }
 
-/// The exception that also matters where a connector is not strict.
-const REPAIR: &str = "repair_line_endings";
-
 /// An exception that no device needs.
 #[derive(Debug, PartialEq, Eq, serde::Serialize)]
 struct Unneeded {
@@ -130,9 +127,9 @@ fn unneeded(
                 switched_on.iter().filter(|on| on.connector == connector.name && on.leniency == leniency);
             switches.any(|on| !is_until(&on.time, tried_since))
         };
-        // Other connectors accept harmless errors without naming them.
-        let matters = |leniency: &str| connector.strict_syntax == Some(true) || leniency == REPAIR;
-        let is_idle = |leniency: &str| matters(leniency) && !is_needed(leniency) && !is_new(leniency);
+        // Other connectors accept these errors without naming them.
+        let is_strict = connector.strict_syntax == Some(true);
+        let is_idle = |leniency: &str| is_strict && !is_needed(leniency) && !is_new(leniency);
         for leniency in forgiven.iter().filter(|leniency| is_idle(leniency)) {
             let rest: Vec<&str> = forgiven.iter().filter(|other| !is_idle(other)).map(String::as_str).collect();
             let fix =

@@ -89,8 +89,7 @@ pub(in crate::commands) async fn forget(
     args: ForgetArgs,
 ) -> Result<Exit, Failure> {
     let route = named(&args.route);
-    let request =
-        ForgetLearnedRefusalsRequest { this_node_only: false, route: route.clone() };
+    let request = ForgetLearnedRefusalsRequest { this_node_only: false, route: route.clone() };
     let reply = match client.write(rpc::ForgetLearnedRefusals, &request).await {
         Ok(reply) => reply,
         Err(failure) => return Err(suggest(ROUTE, failure, &route, names(client)).await),

@@ -43,6 +43,10 @@ pub(super) fn merge_connector(
     mut connector: ReceiveConnector,
     from: &v1::Connector,
 ) -> Result<ReceiveConnector, Status> {
+    // A connector that becomes strict has only the exceptions that `leniencies` names.
+    if from.strict_syntax == Some(true) && !connector.strict_syntax {
+        connector.bare_linefeed_rejection_enabled = true;
+    }
     merge_settings(INVALID, &mut connector, from)?;
     // The node that takes the request turns a duration into a time, because `apply` has no clock.
     if let Some(secs) = from.protocol_logging_for_secs {

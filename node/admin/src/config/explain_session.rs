@@ -158,7 +158,7 @@ impl Sessions {
 
     /// The same connector if it accepted every harmless error.
     fn lenient(&self) -> Self {
-        Self { config: SessionConfig { leniencies: Leniencies::harmless(), ..self.config.clone() }, ..self.clone() }
+        Self { config: SessionConfig { leniencies: Leniencies::all(), ..self.config.clone() }, ..self.clone() }
     }
 
     fn hello(&self, name: &str) -> Answer {

@@ -96,7 +96,11 @@ pub(crate) async fn explain(
     let reply = explain_ip(&view, &request, account.as_deref(), &context.quotas, &|route, size| {
         context.queue.next_hop_refusal(route, size)
     })?;
-    if reply.verdict() != Decision::Accept || request.recipients.is_empty() || request.size.is_none() || request.this_node_only {
+    if reply.verdict() != Decision::Accept
+        || request.recipients.is_empty()
+        || request.size.is_none()
+        || request.this_node_only
+    {
         return Ok(reply);
     }
     let asked = v1::ExplainIpRequest { this_node_only: true, ..request };

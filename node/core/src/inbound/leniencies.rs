@@ -17,7 +17,6 @@ pub(super) fn of(connector: &ReceiveConnector) -> Leniencies {
     let forgives = |leniency: &Leniency| match leniency {
         Leniency::SpaceAfterColon => says(connector::Leniency::SpaceAfterColon),
         Leniency::HeloWithoutDomain => says(connector::Leniency::HeloWithoutDomain),
-        // Exchange's `BareLinefeedRejectionEnabled` has the same effect.
         Leniency::RepairLineEndings => connector.repairs_line_endings(),
         Leniency::AddressWithoutBrackets => says(connector::Leniency::AddressWithoutBrackets),
         Leniency::IncompleteAddress => !connector.strict_syntax,
@@ -57,13 +56,13 @@ mod tests {
     #[test]
     fn a_strict_connector_accepts_only_what_it_names() {
         let mut connector = ReceiveConnector::new("in");
-        assert_eq!(of(&connector), Leniencies::harmless());
+        assert_eq!(of(&connector), Leniencies::all());
         connector.strict_syntax = true;
         assert_eq!(of(&connector), Leniencies::default());
         connector.leniencies.insert(connector::Leniency::SpaceAfterColon);
         assert!(of(&connector).contains(Leniency::SpaceAfterColon));
         assert!(!of(&connector).contains(Leniency::HeloWithoutDomain));
-        connector.bare_linefeed_rejection_enabled = false;
+        connector.leniencies.insert(connector::Leniency::RepairLineEndings);
         assert!(of(&connector).contains(Leniency::RepairLineEndings));
     }
 

@@ -125,6 +125,8 @@ pub struct Admission {
     pub refusing: Option<String>,
     /// True if draining or stopping is the only reason.
     pub draining_only: bool,
+    /// An administrator has drained the node.
+    pub is_drained: bool,
     /// The node has just started or joined, and its state may lack the newest fronts.
     pub is_catching_up: bool,
     /// The resource that is short. Messages are refused with `452 4.3.1`.
@@ -180,6 +182,10 @@ impl Shared {
     /// try another node once they are connected.
     fn accepts_while_draining(&self, owed: ProxyHeaderPolicy) -> bool {
         owed == ProxyHeaderPolicy::Required && self.options.admission.borrow().draining_only
+    }
+
+    fn is_drained(&self) -> bool {
+        self.options.admission.borrow().is_drained
     }
 
     fn shortage(&self) -> Option<String> {

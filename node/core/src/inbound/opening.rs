@@ -119,7 +119,9 @@ pub fn configure(config: &mut SessionConfig, c: &ReceiveConnector, implicit_tls:
         max_protocol_errors: c.max_protocol_errors,
         max_logon_failures: c.max_logon_failures,
         inactivity_timeout: Duration::from_secs(c.connection_inactivity_timeout_secs),
-        connection_timeout: Duration::from_secs(c.connection_timeout_secs),
+        connection_timeout: Duration::from_secs(c.connection_timeout_secs.secs()),
+        anonymous_age_max: c.session_age_max(Principal::Anonymous),
+        logged_in_age_max: c.session_age_max(Principal::Authenticated),
     };
     config.require_ehlo_domain = c.require_ehlo_domain;
 }

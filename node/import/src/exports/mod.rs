@@ -10,7 +10,6 @@ mod findings;
 mod found;
 mod iis;
 mod json;
-mod line_endings;
 mod listing;
 mod new_rights;
 mod postfix;

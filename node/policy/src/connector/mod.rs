@@ -22,6 +22,7 @@ mod reserved;
 mod rights;
 mod sender;
 mod switches;
+mod timeout;
 
 pub use addressing::{Addressed, address, aliased_name, expansion_of, rewrite_of, sender_of, with_new_author};
 pub use binding::Binding;
@@ -46,3 +47,4 @@ pub use rights::{
 pub(crate) use rights::{folded, unknown, words};
 pub use sender::{SenderPattern, SenderRule};
 pub use switches::{Leniency, MessageRateSource, OverQuota, ProtocolLoggingLevel, ShadowPolicy, SizeMode};
+pub use timeout::ConnectionTimeout;

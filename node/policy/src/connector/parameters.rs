@@ -11,6 +11,7 @@ use super::recipient_domain::RecipientDomainPattern;
 use super::rights::{AuthMechanism, GrantedRight, PermissionGroup};
 use super::sender::SenderPattern;
 use super::switches::{Leniency, MessageRateSource, OverQuota, ProtocolLoggingLevel, ShadowPolicy, SizeMode};
+use super::timeout::ConnectionTimeout;
 use crate::setting::Group::{Addresses, General, Limits, Protocol, Security};
 use crate::setting::Kind::{
     Address, Bindings, Date, Limit, List, Milliseconds, Number, Rate, Seconds, Size, Switch, Text, Word,
@@ -82,8 +83,9 @@ settings! {
         message_rate_limit: u32 = 0 => row(21, Rate, General).bounds(0, NUMBER_MAX).short_name("rate");
         /// What the rate limit counts by
         message_rate_source: MessageRateSource = MessageRateSource::IpAddress => row(22, Word, Limits);
-        /// Longest session; it ends between messages
-        connection_timeout_secs: u64 = 600 => row(24, Seconds, Limits).bounds(1, DAY_SECS);
+        /// Longest session; it ends between messages. 0s: a day for clients that may relay, and 10m for other clients
+        connection_timeout_secs: ConnectionTimeout = ConnectionTimeout(None)
+            => row(24, Seconds, Limits).bounds(1, DAY_SECS);
         // RFC 5321 §4.5.3.2.7 requires 5 minutes.
         /// Time after which an idle session is closed
         connection_inactivity_timeout_secs: u64 = 300 => row(25, Seconds, Limits).bounds(1, DAY_SECS);
@@ -110,9 +112,9 @@ settings! {
         smtp_utf8_enabled: bool = true => row(37, Switch, Protocol);
         /// LIMITS in EHLO
         limits_enabled: bool = true => row(38, Switch, Protocol);
-        // On, unlike in Exchange, because bare line feeds can smuggle messages.
-        /// Refuse messages with a bare CR or LF instead of repairing them
-        bare_linefeed_rejection_enabled: bool = true => row(39, Switch, Protocol);
+        /// Not the setting of this name: up to feature level 5 it is true also where nothing was set. False lets a strict
+        /// connector repair line ends.
+        bare_linefeed_rejection_enabled: bool = true;
         /// Refuse harmless syntax errors, except those in --leniencies
         strict_syntax: bool = false => row(44, Switch, Protocol).level(2);
         /// Errors of old devices to accept
@@ -151,6 +153,12 @@ settings! {
         recipients_per_day: u32 = 0 => row(52, Limit, Limits).bounds(0, NUMBER_MAX).level(3);
         /// What happens to messages over the quota
         over_quota: OverQuota = OverQuota::Hold => row(53, Word, Limits).level(3);
+        /// The setting `bare_linefeed_rejection_enabled`.
+        refuses_bare_line_ends: bool = false, sparse;
+    }
+    parts {
+        /// Refuse messages with a bare CR or LF instead of repairing them, as --strict-syntax also does
+        bare_linefeed_rejection_enabled: refuses_bare_line_ends => row(39, Switch, Protocol).level(6);
     }
     views {
         /// Until when sessions are logged verbosely; --protocol-logging-for sets it

@@ -121,7 +121,9 @@ impl ReceiveConnector {
     /// does not refuse them must repair them.
     #[must_use]
     pub fn repairs_line_endings(&self) -> bool {
-        !self.bare_linefeed_rejection_enabled || self.leniencies.contains(&Leniency::RepairLineEndings)
+        let is_excepted =
+            self.leniencies.contains(&Leniency::RepairLineEndings) || !self.bare_linefeed_rejection_enabled;
+        !self.refuses_bare_line_ends && (!self.strict_syntax || is_excepted)
     }
 
     /// Whether anonymous clients in its ranges may relay to any domain.
@@ -146,6 +148,7 @@ mod tests {
 
     use super::*;
     use crate::connector::ConnectorError;
+    use crate::setting::Record;
 
     fn good() -> ReceiveConnector {
         ReceiveConnector::default_submission()
@@ -212,14 +215,28 @@ mod tests {
     }
 
     #[test]
-    fn bare_line_endings_are_refused_by_default() {
+    fn stored_connectors_repair_unless_strict() {
+        for (stored, repairs) in [
+            (r#"{"bare_linefeed_rejection_enabled":true}"#, true),
+            (r#"{"bare_linefeed_rejection_enabled":true,"strict_syntax":true}"#, false),
+            (r#"{"strict_syntax":true,"leniencies":["repair_line_endings"]}"#, true),
+            (r#"{"bare_linefeed_rejection_enabled":false,"strict_syntax":true}"#, true),
+        ] {
+            let connector: ReceiveConnector = serde_json::from_str(stored).unwrap();
+            assert_eq!(connector.repairs_line_endings(), repairs, "{stored}");
+        }
+    }
+
+    #[test]
+    fn rejection_that_is_set_holds_and_needs_level_6() {
         let mut connector = good();
-        assert!(!connector.repairs_line_endings());
-        connector.leniencies.insert(Leniency::RepairLineEndings);
-        assert!(connector.repairs_line_endings());
-        connector.leniencies.clear();
-        connector.bare_linefeed_rejection_enabled = false;
-        assert!(connector.repairs_line_endings());
+        connector.merge(&serde_json::json!({"bare_linefeed_rejection_enabled": true})).unwrap();
+        let mut read: ReceiveConnector = serde_json::from_str(&serde_json::to_string(&connector).unwrap()).unwrap();
+        assert!(!read.repairs_line_endings());
+        assert_eq!(read.level(), 6);
+
+        read.leniencies.insert(Leniency::RepairLineEndings);
+        assert_eq!(read.check(), Err(ConnectorError::RejectionWithRepair));
     }
 
     #[test]

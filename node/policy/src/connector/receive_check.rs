@@ -52,6 +52,9 @@ pub enum ConnectorError {
     /// RFC 6531 §3.1: `SMTPUTF8` requires `8BITMIME`.
     #[error("smtp_utf8_enabled needs eight_bit_mime_enabled")]
     SmtpUtf8NeedsEightBitMime,
+    /// Line ends are either refused or repaired.
+    #[error("bare_linefeed_rejection_enabled cannot be combined with repair_line_endings in leniencies")]
+    RejectionWithRepair,
     /// Not a valid domain.
     #[error("default_domain must be a domain name of at most 255 octets")]
     DefaultDomain,
@@ -171,12 +174,15 @@ impl ReceiveConnector {
         if self.smtp_utf8_enabled && !self.eight_bit_mime_enabled {
             return Err(ConnectorError::SmtpUtf8NeedsEightBitMime);
         }
+        if self.refuses_bare_line_ends && self.leniencies.contains(&super::Leniency::RepairLineEndings) {
+            return Err(ConnectorError::RejectionWithRepair);
+        }
         Ok(())
     }
 
     fn check_limits(&self) -> Result<(), ConnectorError> {
         self.check_bounds()?;
-        let (inactivity, total) = (self.connection_inactivity_timeout_secs, self.connection_timeout_secs);
+        let (inactivity, total) = (self.connection_inactivity_timeout_secs, self.connection_timeout_secs.secs());
         if inactivity >= total {
             return Err(ConnectorError::InactivityNotShorter { inactivity, total });
         }
@@ -289,7 +295,7 @@ mod tests {
             (|c| c.message_rate_limit = u32::MAX, "message_rate_limit"),
             (|c| c.max_logon_failures = 11, "max_logon_failures"),
             (|c| c.max_inbound_connection_per_source = 10_001, "max_inbound_connection_per_source"),
-            (|c| c.connection_timeout_secs = 86_401, "connection_timeout"),
+            (|c| c.connection_timeout_secs.0 = Some(86_401), "connection_timeout"),
             (|c| c.tarpit_interval_ms = 600_001, "tarpit_interval"),
         ];
         for (change, name) in cases {
@@ -297,7 +303,7 @@ mod tests {
             assert!(matches!(&error, ConnectorError::OutOfBounds(found) if found.setting.key() == name), "{error}");
         }
         assert!(matches!(
-            refused(|c| c.connection_inactivity_timeout_secs = c.connection_timeout_secs),
+            refused(|c| c.connection_inactivity_timeout_secs = c.connection_timeout_secs.secs()),
             ConnectorError::InactivityNotShorter { .. }
         ));
     }

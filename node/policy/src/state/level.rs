@@ -121,7 +121,10 @@ const FEATURES: [(u32, &str); 5] = [
         5,
         "rebuilt clusters are told apart, and keep the labels of nodes; the records are searched for lost messages; searches do not displace the rest of the audit log",
     ),
-    (6, "access ends with its owner in one change"),
+    (
+        6,
+        "access ends with its owner in one change; connectors can be set to reject bare line feeds, and to a timeout of exactly 10m",
+    ),
 ];
 
 /// What the levels after `level` add.
@@ -206,7 +209,7 @@ impl Change {
             Self::PutCredential { credential, .. } if has_subdomains(&credential.senders.0) => 4,
             Self::CreateCredentials { credentials } if credentials.iter().any(|one| has_subdomains(&one.senders.0)) => 4,
             Self::PutRoute { route, .. } => route.level(),
-            Self::PutConnector { connector, .. } => connector.level(),
+            Self::PutConnector { connector, .. } => connector.level().max(connector.connection_timeout_secs.level()),
             Self::ChangeConnectors { changes } => changes.iter().map(|part| part.change.level()).fold(3, u32::max),
             Self::Atomic { changes } => changes.iter().map(|part| part.change.level()).fold(4, u32::max),
             Self::PutCredential { credential, .. } => credential.level(),
@@ -316,7 +319,7 @@ mod tests {
         let all = connectors_and_routes.chain(Credential::settings()).chain(Settings::settings());
         let levels: Vec<u32> = all.map(|setting| setting.level).collect();
         let count = |level| levels.iter().filter(|found| **found == level).count();
-        assert_eq!([count(1), count(2)], [93, 20], "give a new setting a level that no release has");
+        assert_eq!([count(1), count(2)], [92, 20], "give a new setting a level that no release has");
         assert!(levels.iter().all(|level| *level <= LEVEL), "raise LEVEL and add a line to FEATURES");
     }
 

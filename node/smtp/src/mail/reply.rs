@@ -393,6 +393,10 @@ replies! {
     hop_count_exceeded = 554 5 4 6 "Hop count exceeded - possible mail loop";
     /// CR or LF alone in mail data (RFC 5321 §2.3.8).
     bare_line_end = 550 5 6 11 "SMTPSEND.BareLinefeedsAreIllegal; bare CR or LF in message";
+    /// A binary MIME part in a message whose line ends need a repair.
+    bare_line_end_in_binary = 550 5 6 0 "Binary part with bare CR or LF; use base64";
+    /// The client waits after a dot with LF alone.
+    false_end_of_data = 421 4 5 2 "Message must end with CRLF.CRLF";
     /// NUL in mail data (RFC 2045 §2.7, §2.8).
     nul_in_message = 550 5 6 0 "NUL in message";
 

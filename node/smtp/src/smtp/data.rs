@@ -50,7 +50,7 @@ pub struct DataDecoder {
     repair: bool,
     repaired: bool,
     /// The last octets of the input.
-    tail: [u8; 3],
+    tail: [u8; 12],
 }
 
 impl DataDecoder {
@@ -86,16 +86,20 @@ impl DataDecoder {
             used += 1;
             self.step(byte, out);
         }
-        for byte in &input[used.saturating_sub(self.tail.len())..used] {
-            self.tail = [self.tail[1], self.tail[2], *byte];
-        }
+        let last = &input[used.saturating_sub(self.tail.len())..used];
+        self.tail.rotate_left(last.len());
+        let kept = self.tail.len() - last.len();
+        self.tail[kept..].copy_from_slice(last);
         used
     }
 
-    /// Whether the last line is a dot with LF alone. Some clients take that for the end of the message.
+    /// Whether the last line is a dot with LF alone before or after it, or the `QUIT` after such a line. Some clients
+    /// take that dot for the end of the message.
     #[must_use]
     pub fn ends_in_bare_dot(&self) -> bool {
-        self.tail == *b"\n.\n"
+        let tail = self.tail.map(|byte| byte.to_ascii_uppercase());
+        let before_quit = tail.strip_suffix(b"QUIT\n").or_else(|| tail.strip_suffix(b"QUIT\r\n")).unwrap_or(&tail);
+        !self.is_ended() && (before_quit.ends_with(b"\n.\n") || before_quit.ends_with(b"\n.\r\n"))
     }
 
     fn step(&mut self, byte: u8, out: &mut Vec<u8>) {

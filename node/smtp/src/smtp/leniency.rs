@@ -1,5 +1,5 @@
-//! Errors of devices that are accepted. Those that endanger nothing are accepted unless the connector is strict. Each
-//! use is reported to the driver, so that an administrator sees which device needs what.
+//! Errors of devices that are accepted unless the connector is strict. Each use is reported to
+//! the driver, so that an administrator sees which device needs what.
 
 use super::command::{Command, CommandError, MailCommand};
 use super::session::SessionConfig;
@@ -49,12 +49,6 @@ impl Leniency {
         Self::ALL.into_iter().find(|leniency| leniency.as_str() == name)
     }
 
-    /// Whether it changes nothing but the form of a command.
-    #[must_use]
-    pub fn is_harmless(self) -> bool {
-        self != Self::RepairLineEndings
-    }
-
     /// What is wrong, for the reply of a strict connector.
     fn fault(self) -> &'static str {
         match self {
@@ -85,13 +79,11 @@ impl Leniencies {
     pub fn contains(self, leniency: Leniency) -> bool {
         self.0 & leniency.bit() != 0
     }
-}
 
-impl Leniencies {
-    /// All that change only the form of a command.
+    /// Those of a connector that is not strict.
     #[must_use]
-    pub fn harmless() -> Self {
-        Leniency::ALL.into_iter().filter(|leniency| leniency.is_harmless()).collect()
+    pub fn all() -> Self {
+        Leniency::ALL.into_iter().collect()
     }
 }
 

@@ -1,6 +1,7 @@
 //! SMTP (RFC 5321), server and client side, sans-I/O: input is bytes and the current time, output is what to send and
 //! what to decide. Nothing here uses a socket, clock or disk, or decides policy: the session asks its driver.
 
+mod binary_parts;
 pub mod chunk;
 pub mod client;
 pub mod command;

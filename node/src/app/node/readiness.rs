@@ -127,8 +127,15 @@ impl Node {
         let (shortage, large_clients) =
             (self.pressure.shortage(Instant::now()), self.pressure.large_clients.deferred());
         let is_catching_up = !readiness.is_well("member") || !readiness.is_well("catching-up");
-        let admission =
-            Admission { refusing, draining_only, is_catching_up, shortage, deferred: self.defer(&large_clients) };
+        let is_drained = !readiness.is_well("drain");
+        let admission = Admission {
+            refusing,
+            draining_only,
+            is_drained,
+            is_catching_up,
+            shortage,
+            deferred: self.defer(&large_clients),
+        };
         let is_restoring = !readiness.is_well("restoring");
         self.mail_facts.send_replace(MailFacts { large_clients, is_restoring, ..self.collect_mail_facts(&admission) });
         self.admission.send_if_modified(|before| {

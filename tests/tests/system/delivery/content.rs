@@ -5,10 +5,8 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 use posthouse_tests::shells::powershell;
-use posthouse_tests::tools::tools;
+use posthouse_tests::tools::{JAVA_MAIL, tools};
 use posthouse_tests::{TestCluster, needs, repository};
-
-const JAVA_MAIL: [&str; 2] = ["/usr/share/java/javax.mail.jar", "/usr/share/java/javax.activation.jar"];
 
 #[test]
 fn each_part_arrives_as_it_was_sent() {
@@ -38,7 +36,7 @@ fn python() -> Command {
 fn relay(mut python: Command, first_seed: u32, count: u32, writers: &[String]) {
     needs!("openssl", tools().join("venv/bin/dkimverify"));
     let cluster = TestCluster::one_node();
-    cluster.ctl.says("connector set printers --leniencies repair_line_endings --binary-mime-enabled true", 0, &[]);
+    cluster.ctl.says("connector set printers --binary-mime-enabled true", 0, &[]);
     let mut check = python
         .current_dir(repository().join("tests/content"))
         .args(["-B", "check.py"])

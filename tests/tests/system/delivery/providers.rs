@@ -11,7 +11,6 @@ use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::visitor::CONSOLE;
 use posthouse_tests::cluster::free_port;
 use posthouse_tests::servers::provider::Provider;
-use posthouse_tests::tools::Clocks;
 use posthouse_tests::{TestCluster, needs, until};
 
 const SOON: Duration = Duration::from_secs(60);
@@ -222,72 +221,4 @@ fn totals_hold_for_the_whole_cluster() {
     until(SOON, "twelve messages leave", || (provider.accepted().len() == 90 + 12).then_some(()));
     std::thread::sleep(Duration::from_secs(5));
     assert_eq!(provider.accepted().len(), 90 + 12, "the others wait for the next minute");
-}
-
-#[test]
-#[ignore = "extended: a quick test covers its subject"]
-fn unknown_recipients_are_refused_at_once() {
-    let mut cluster = TestCluster::start();
-    // Two refusals count only if some minutes are between them.
-    let clocks = Clocks::new(cluster.path());
-    cluster.kill_node(0);
-    cluster.nodes[0].under.clone_from(&clocks.under);
-    cluster.restart_node(0);
-    cluster.wait_healthy();
-    let addr = local();
-    // Every reply of the provider stands alone.
-    let provider = Provider::start(addr, "250 provider.example", Duration::ZERO, |_| ACCEPTED);
-    let (gone, known) = ("gone@old.example", "known@old.example");
-    provider.has_mailbox(gone, false);
-    cluster.ctl.ok(&["route", "add", "old.example", "--to", &addr.to_string()]);
-    let rcpt = |node: usize, to: &str| {
-        let mut dialog = Dialog::connect("127.0.31.7".parse().unwrap(), cluster.nodes[node].smtp).unwrap();
-        dialog.reply().unwrap();
-        let mut last = String::new();
-        for line in ["EHLO device.example", "MAIL FROM:<scan@corp.example>", &format!("RCPT TO:<{to}>")] {
-            last = dialog.command(line).unwrap();
-        }
-        if last.starts_with("250") {
-            assert!(dialog.command("DATA").unwrap().starts_with("354"));
-            assert!(dialog.command("Subject: x\r\n\r\nhello\r\n.").unwrap().starts_with("250"));
-        }
-        last
-    };
-    let refusal = || cluster.ctl.json(&["route", "refused", "old.example"])["refusals"][0].clone();
-    let returned = |count: usize| {
-        let about = format!("Final-Recipient: rfc822; {gone}");
-        let reports = || cluster.messages().iter().filter(|message| message.contains(&about)).count();
-        until(SOON, "the report", || (reports() == count).then_some(()));
-    };
-
-    assert!(rcpt(0, gone).starts_with("250"));
-    returned(1);
-    assert!(rcpt(0, known).starts_with("250"));
-    until(SOON, "the other recipient gets it", || (provider.accepted().len() == 1).then_some(()));
-    let first = refusal();
-    assert!(first["recipient"] == gone && first["until"] == "" && first["node"] == "n1", "{first}");
-
-    clocks.move_by(Duration::ZERO, Duration::from_secs(301));
-    cluster.wait_healthy();
-    assert!(rcpt(0, gone).starts_with("250"), "the next hop may have lost its directory for a moment");
-    returned(2);
-    let reply = rcpt(0, gone);
-    assert!(reply.starts_with("550 5.1.1 User unknown, refused by the next hop at 20"), "{reply}");
-    assert_ne!(refusal()["until"], "");
-    assert!(rcpt(0, known).starts_with("250"));
-    // Each node learns for itself, and all can explain the refusal.
-    let explain = || {
-        let ip = ["--node", "n2", "explain", "ip", "127.0.31.7", "--from", "scan@corp.example", "--to", gone];
-        cluster.ctl.json(&ip)["verdict"].clone()
-    };
-    assert_ne!(explain(), "accept");
-
-    // An administrator creates the mailbox.
-    provider.has_mailbox(gone, true);
-    assert!(rcpt(0, gone).starts_with("550"));
-    let forgotten = cluster.ctl.json(&["route", "forget", "old.example", "--recipient", gone]);
-    assert_eq!((&forgotten["forgotten"], explain()), (&1.into(), "accept".into()));
-    assert!(rcpt(0, gone).starts_with("250"));
-    let has_it = || provider.accepted().iter().any(|message| message.recipients == [gone]);
-    until(SOON, "the new mailbox gets its message", || has_it().then_some(()));
 }

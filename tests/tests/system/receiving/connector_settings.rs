@@ -46,7 +46,7 @@ const SETTINGS: &[Setting] = &[
     ("--delivery-status-notification-enabled", "false", "delivery_status_notification_enabled", "false"),
     ("--smtp-utf8-enabled", "false", "smtp_utf8_enabled", "false"),
     ("--limits-enabled", "false", "limits_enabled", "false"),
-    ("--bare-linefeed-rejection-enabled", "false", "bare_linefeed_rejection_enabled", "false"),
+    ("--bare-linefeed-rejection-enabled", "true", "bare_linefeed_rejection_enabled", "true"),
     ("--strict-syntax", "true", "strict_syntax", "true"),
     ("--leniencies", "helo_without_domain", "leniencies", r#"["helo_without_domain"]"#),
     ("--allowed-recipient-domains", "partner.example", "allowed_recipient_domains", r#"["partner.example"]"#),

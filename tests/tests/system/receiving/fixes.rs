@@ -53,8 +53,8 @@ const CASES: &[(&str, Device, &str)] = &[
     (STRICT, Device { greeting: "EHLO Copier 3\r\n", ..SOUND }, "sent EHLO Copier 3"),
     ("--require-ehlo-domain true", Device { greeting: "EHLO printer\r\n", ..SOUND }, "sent EHLO printer"),
     (STRICT, Device { greeting: "", ..SOUND }, "MAIL: Send hello first"),
-    ("", Device { mail: "MAIL FROM:<scan@corp.example>\n", ..SOUND }, "CRLF"),
-    ("", Device { data: "Subject: x\n\nx\r\n.\r\n", ..SOUND }, "550 5.6.11"),
+    (STRICT, Device { mail: "MAIL FROM:<scan@corp.example>\n", ..SOUND }, "CRLF"),
+    ("--bare-linefeed-rejection-enabled true", Device { data: "Subject: x\n\nx\r\n.\r\n", ..SOUND }, "550 5.6.11"),
     ("--require-tls true", SOUND, "451 5.7.3"),
     ("--max-message-size 65536", Device { data: "Subject: x\r\n\r\nBIG\r\n.\r\n", ..SOUND }, "Message size"),
     ("--max-header-size 4096", Device { data: "Subject: BIG\r\n\r\nx\r\n.\r\n", ..SOUND }, "Header size"),
@@ -72,7 +72,7 @@ const CASES: &[(&str, Device, &str)] = &[
     ("--chunking-enabled false", Device { data: "BDAT 17 LAST\r\nSubject: x\r\n\r\nx\r\n", ..SOUND }, "CHUNKING"),
 ];
 
-/// The fixes that need no case: the client connects again by itself.
+/// The fixes without a case, because it would have to wait.
 const WITHOUT_CASE: [&str; 1] = ["--connection-timeout"];
 
 impl Device {

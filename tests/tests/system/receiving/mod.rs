@@ -18,6 +18,7 @@ mod proxy_table;
 mod relay;
 mod relay_matrix;
 mod replies;
+mod scripts;
 mod silent_connections;
 mod smuggling;
 mod tls;

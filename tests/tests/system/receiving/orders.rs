@@ -215,7 +215,7 @@ const ORDERS: &[Order] = &[
     order("a connection that ends within a command", &[EHLO, HELLO, Say("MAIL FROM:<a@corp.exam"), Hang]),
     order("silence after the greeting", &[Close(&["421 4.7.0 Timeout waiting for client input"])]),
     order("an empty line", &[EHLO, HELLO, Say("\r\n"), Hear("500 5.3.3")]),
-    order("LF alone ends no command", &[EHLO, HELLO, Say("MAIL FROM:<a@corp.example>\nRSET\r\n"), Hear("500 5.5.2")]),
+    order("CR alone ends no command", &[EHLO, HELLO, Say("MAIL FROM:<a@corp.example>\rRSET\r\n"), Hear("500 5.5.2")]),
 ];
 
 fn play(order: &Order, source: &str, target: SocketAddr) -> Result<()> {

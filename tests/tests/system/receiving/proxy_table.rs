@@ -552,7 +552,14 @@ fn what_follows_a_header_is_the_sessions(cluster: &TestCluster) {
                 wire.send([&first[..], second].concat()).unwrap();
                 wire.expect("220").unwrap();
             }
-            // The second header is one or more invalid commands; the session keeps the address of the first.
+            // The signature of version 2 ends with QUIT and LF, so that an SMTP server closes the connection.
+            if second.starts_with(SIGNATURE) {
+                let told = wire.until_closed(DEADLINE).expect("the session ends");
+                let told = String::from_utf8_lossy(&told);
+                assert!(told.lines().last().is_some_and(|line| line.starts_with("221 ")), "{told}");
+                continue;
+            }
+            // The second header is an invalid command; the session keeps the address of the first.
             let hello = until(DEADLINE, "the session answers EHLO", || {
                 let told = wire.command("EHLO device.example").expect("the session lives");
                 told.starts_with("250").then_some(told)

@@ -197,7 +197,7 @@ const REFUSALS: &[Refusal] = &[
     on_25(RELAY, &[EHLO], "MAIL FROM:<a@corp..example>", "501 5.1.7 Invalid address"),
     on_25(RELAY, &[EHLO, MAIL], "RCPT TO:<r@@corp.example>", "501 5.1.3 Invalid address"),
     on_25(RELAY, &[EHLO, MAIL], "RCPT TO:<>", "501 5.1.3 Invalid address"),
-    on_25(RELAY, &[EHLO], "MAIL FROM:<a@corp.example>\nRSET", "500 5.5.2 Lines must end with CRLF"),
+    on_25(STRICT, &[EHLO], "MAIL FROM:<a@corp.example>\nRSET", "500 5.5.2 Lines must end with CRLF"),
     closing(on_25(RELAY, &[EHLO, MAIL, RCPT], "DATA\r\nx", "554 5.5.0 SMTP protocol synchronization error")),
     closing(on_25(
         "127.0.71.12",
@@ -265,11 +265,18 @@ const REFUSALS: &[Refusal] = &[
         "554 5.4.6 Hop count exceeded - possible mail loop",
     ),
     closing(on_25(
-        RELAY,
+        STRICT,
         &[EHLO, MAIL, RCPT, DATA],
         "Subject: x\r\n\r\nbare\nfeed\r\n.",
         "550 5.6.11 SMTPSEND.BareLinefeedsAreIllegal; bare CR or LF in message",
     )),
+    closing(on_25(RELAY, &[EHLO, MAIL, RCPT, DATA], "Subject: x\n\nx\n.", "421 4.5.2 Message must end with CRLF.CRLF")),
+    on_25(
+        RELAY,
+        &[EHLO, MAIL, RCPT, DATA],
+        "Content-Type: image/png\r\nContent-Transfer-Encoding: binary\r\n\r\nP\nG\r\n.",
+        "550 5.6.0 Binary part with bare CR or LF; use base64",
+    ),
     closing(on_25(RELAY, &[EHLO, MAIL, RCPT, DATA], "Subject: x\r\n\r\nnul\0\r\n.", "550 5.6.0 NUL in message")),
     // Replies without enhanced codes.
     on_25("127.0.71.13", &[EHLO], "RCPT TO:<r@corp.example>", "503 Need mail command"),

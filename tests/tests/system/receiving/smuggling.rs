@@ -3,9 +3,10 @@
 //! credentials and through the front, in plaintext and TLS, as mail data and as chunks. The sequence is followed by a
 //! complete second transaction.
 //!
-//! On each connection, no bare CR or LF is accepted, and no part of the second transaction arrives. After mail data the
-//! refusal closes the connection, because such a client cannot frame its next command either. Chunks are framed by
-//! their sizes (RFC 3030), so the session continues, and a dot on its own line is text.
+//! On each connection, the second transaction never becomes a message, here or at the next hop. By default a bare CR or
+//! LF is repaired, and that transaction arrives as text. A connector that rejects them closes the connection after mail
+//! data, because such a client cannot frame its next command either. Chunks are framed by their sizes (RFC 3030), so the
+//! session continues, and a dot on its own line is text.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::io::Result;
@@ -40,6 +41,7 @@ const SEQUENCES: &[(&str, &[u8])] = &[
 enum Origin {
     Stranger,
     Listed,
+    /// Its connector rejects bare line feeds.
     Credential,
     ThroughFront,
 }
@@ -125,6 +127,15 @@ impl Case {
         }
     }
 
+    fn is_accepted(&self) -> bool {
+        self.name == "pipelined" || (self.origin != Origin::Credential && !self.sequence.contains(&0))
+    }
+
+    /// Whether the second transaction is text of the first message.
+    fn is_one_text(&self) -> bool {
+        self.is_accepted() && (self.name != "pipelined" || self.by == By::Bdat)
+    }
+
     /// The expected replies after `354`: to the message and, after a correct end, to the rest. Then the server closes.
     fn expected(&self) -> &'static [&'static str] {
         match self.name {
@@ -132,6 +143,7 @@ impl Case {
             // A correct end: the first message is complete. Of the pipelined commands, sender and recipient are
             // answered (RFC 2920), and mail data sent before `354` ends the session.
             "pipelined" => &["250 2.6.0", "250 2.1.0", "250 2.1.5", "554 5.5.0"],
+            _ if self.is_accepted() => &["250 2.6.0", "221"],
             _ => &["550 5.6.11"],
         }
     }
@@ -188,7 +200,7 @@ impl Scene {
         let kept = said.iter().filter(|line| line.starts_with("250 2.6.0 <")).count();
         let refused = said.iter().any(|line| line.starts_with("550 5.6."));
         let ends = matches!(said.as_slice(), [.., ok, bye] if ok.starts_with("250 2.0.0") && bye.starts_with("221"));
-        let right = if case.name == "pipelined" { (kept, refused) == (1, false) } else { (kept, refused) == (0, true) };
+        let right = if case.is_accepted() { (kept, refused) == (1, false) } else { (kept, refused) == (0, true) };
         Ok((said, right && ends))
     }
 
@@ -205,6 +217,9 @@ impl Scene {
                 until_read(server, client);
             }
             wire.send(piece)?;
+        }
+        if case.is_one_text() {
+            wire.send("QUIT\r\n")?;
         }
         let mut said = Vec::new();
         for _ in case.expected() {
@@ -233,7 +248,7 @@ fn is_right(case: &Case, said: &[String], closed: bool) -> bool {
 fn one_message_never_becomes_two() {
     let cluster = TestCluster::one_node();
     let set_up = "connector create keyed --from 127.0.51.0/24 --auth-mechanism tls,basic_auth \
-                  --permission-groups exchange_users";
+                  --permission-groups exchange_users --bare-linefeed-rejection-enabled true";
     cluster.ctl.ok(&set_up.split_ascii_whitespace().collect::<Vec<_>>());
     for connector in ["default", "printers", "keyed"] {
         cluster.ctl.ok(&["connector", "set", connector, "--max-inbound-connection-per-source", "unlimited"]);
@@ -269,7 +284,7 @@ fn one_message_never_becomes_two() {
     assert!(wrong.is_empty(), "{} of {}:\n{}", wrong.len(), cases.len(), wrong.join("\n"));
 
     // Acknowledged messages arrive, and no others.
-    let promised: Vec<String> = cases.iter().filter(|case| case.name == "pipelined").map(Case::outer).collect();
+    let promised: Vec<String> = cases.iter().filter(|case| case.is_accepted()).map(Case::outer).collect();
     until(Duration::from_secs(60), "the messages with a correct end arrive", || {
         let filed = cluster.filed_by_subject();
         promised.iter().all(|id| filed.contains_key(id)).then_some(())
@@ -283,11 +298,13 @@ fn one_message_never_becomes_two() {
         assert_eq!(messages.len(), 1, "{subject} became {} messages", messages.len());
         assert!(messages.iter().all(|message| !message.has_bare_line_end()), "{subject} has a bare line end");
     }
-    // In a chunk, the dot and the second transaction are text, and arrive as such.
-    for case in cases.iter().filter(|case| case.name == "pipelined" && case.by == By::Bdat) {
+    for case in cases.iter().filter(|case| case.is_one_text()) {
         let body = String::from_utf8_lossy(filed[&case.outer()][0].body()).into_owned();
-        let text = format!("text of {}\r\n.\r\nMAIL FROM:<a@corp.example>", case.outer());
-        assert!(body.replace("\r\n", "\n").contains(&text.replace("\r\n", "\n")), "{case:?}: {body}");
+        let envelope = "\r\nMAIL FROM:<a@corp.example>\r\nRCPT TO:<b@corp.example>\r\n";
+        assert!(body.contains(envelope) && body.contains(&format!("text of {}", case.inner())), "{case:?}: {body}");
+        if matches!(case.name, "pipelined" | "lflf") {
+            assert!(body.contains(&format!("text of {}\r\n.{envelope}", case.outer())), "{case:?}: {body}");
+        }
     }
     assert_eq!(filed.len(), promised.len());
 }

@@ -307,6 +307,7 @@ impl Driver<'_> {
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             session.set_transcript(self.transcript.as_mut().is_some_and(Transcript::is_wanted));
+            session.set_drained(self.shared.is_drained());
             while let Some(action) = session.poll_action() {
                 if !self.is_quick(&action) || replies.len() >= OUTPUT_MAX {
                     let is_there = self.write(session, stream, &mut replies).await;

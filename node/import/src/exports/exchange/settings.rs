@@ -1,11 +1,11 @@
 //! The parameters of a receive connector that do not decide who may send: limits, timeouts and names.
 
-use posthouse_client::InputError;
+use posthouse_client::{InputError, parse};
 use posthouse_policy::advice::{CommandLine, command};
+use posthouse_policy::connector::ConnectionTimeout;
 
 use crate::configuration::imported::Keys;
 use crate::exports::findings::Findings;
-use crate::exports::line_endings;
 use crate::exports::record::Record;
 
 /// Parameters with the same meaning: Exchange's name, and the values that its servers have without anyone's doing where
@@ -40,6 +40,7 @@ const SETTINGS: &[(&str, &[&str])] = &[
     ("DeliveryStatusNotificationEnabled", &[]),
     ("EnhancedStatusCodesEnabled", &[]),
     ("SmtpUtf8Enabled", &[]),
+    ("BareLinefeedRejectionEnabled", &[]),
     ("RequireEHLODomain", &[]),
     ("RejectReservedTopLevelRecipientDomains", &[]),
     ("RejectReservedSecondLevelRecipientDomains", &[]),
@@ -92,6 +93,11 @@ pub(super) fn settings(
             }
             _ => text,
         };
+        // The cluster's own connector relays for no address, so its sessions have the same time.
+        let is_usual = || parse::duration(&value).is_ok_and(|time| time.as_secs() == ConnectionTimeout(None).secs());
+        if is_default && name == "ConnectionTimeout" && is_usual() {
+            continue;
+        }
         keys.push((snake_case(name), value.into()));
     }
     if let Some(fqdn) = record.text("Fqdn")? {
@@ -104,10 +110,6 @@ pub(super) fn settings(
     if let Some(domain) = record.text("DefaultDomain")? {
         let what = format!("the domain of postmaster on connector {original}, once it is an accepted domain");
         later.push((what, command!("--default-domain", domain)));
-    }
-    let refuses_bare_lf = record.setting("BareLinefeedRejectionEnabled", original, findings);
-    if !refuses_bare_lf.is_some_and(|text| text.eq_ignore_ascii_case("true")) && line_endings::repair(keys) {
-        later.push((line_endings::task(original), command!("--leniencies repair_line_endings")));
     }
     for &(name, idle, why) in WITHOUT_COUNTERPART {
         let text =

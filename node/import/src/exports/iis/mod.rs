@@ -16,11 +16,9 @@ use serde_json::json;
 
 use super::findings::Findings;
 use super::found::{Found, slug};
-use super::line_endings;
 use super::record::{METABASE, wrong};
 use super::records::{self, Content};
 use super::sending::Routes;
-use super::servers::DEFAULT;
 use super::source::Source;
 use super::unread::{Asked, NOT_READ};
 use super::versions::{ANONYMOUS_RELAY, Version};
@@ -81,7 +79,6 @@ pub(super) fn read(source: &Source, files: &[PathBuf], findings: &mut Findings) 
             }
         }
     }
-    line_endings::leave(DEFAULT, line_endings::task(DEFAULT), findings);
     found.objects = routes.into_objects();
     Ok(found)
 }
@@ -278,7 +275,6 @@ fn version(
     }
     // IIS has no limit for the connections of one client.
     keys.push(("max_inbound_connection_per_source".to_owned(), "unlimited".into()));
-    line_endings::repair(&mut keys);
     let ports = ports(server, findings);
     findings.leave_services(&original, &ports);
     if !ports.is_empty() {

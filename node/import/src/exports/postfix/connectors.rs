@@ -20,7 +20,6 @@ use super::restrictions::{Condition, Outcome};
 use crate::configuration::imported::{Keys, connector_keys};
 use crate::exports::findings::Findings;
 use crate::exports::found::slug;
-use crate::exports::line_endings;
 use crate::exports::record::wrong;
 use crate::exports::servers::DEFAULT;
 use crate::exports::versions::{ANONYMOUS_RELAY, Version};
@@ -64,10 +63,10 @@ pub(super) fn connectors(
         keys.extend(common.iter().cloned());
         keys.extend(access(&outcome, &here, recipients, findings));
         if !takes_bare_lf(server, &outcome)? {
+            keys.push(("bare_linefeed_rejection_enabled".to_owned(), true.into()));
             let what = format!("lines that end with CR CR LF on connector {here}; the command also accepts LF alone");
-            line_endings::leave(&here, what, findings);
-        } else if line_endings::repair(&mut keys) {
-            line_endings::leave(&here, line_endings::task(&here), findings);
+            let command = command!("posthousectl connector set", here, "--bare-linefeed-rejection-enabled", "false");
+            findings.leave_for(&here, what, command);
         }
         if is_default {
             // As the cluster's own.

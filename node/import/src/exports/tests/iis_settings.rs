@@ -123,9 +123,8 @@ fn wmi_gives_relay_only_with_the_right_to_connect() {
 
 #[test]
 fn what_iis_accepts_is_accepted() {
-    let (found, findings) = metabase(&[r#"MaxMessageSize="0" MaxRecipients="0""#]).unwrap();
+    let (found, _) = metabase(&[r#"MaxMessageSize="0" MaxRecipients="0""#]).unwrap();
     let value = |name| key(&found.versions[0], name).to_string();
     assert!(value("max_message_size").contains("2147483647") && value("max_recipients_per_message").contains("512000"));
     assert!(value("max_inbound_connection_per_source").contains("unlimited"));
-    assert!(value("leniencies").contains("repair_line_endings") && has_task(&findings, "default --leniencies"));
 }

@@ -116,9 +116,13 @@ pub struct Limits {
     pub max_logon_failures: u32,
     /// Idle time after which the session is closed. RFC 5321 §4.5.3.2.7: at least 5 minutes.
     pub inactivity_timeout: Duration,
-    /// Age at which a session is closed between two messages. Each message has this time again for its transfer, and
-    /// more the larger it is.
+    /// Time for the transfer of a message, which gets more the larger it is. On a drained node also the greatest age of
+    /// a session.
     pub connection_timeout: Duration,
+    /// Age at which a session without a login is closed between two messages.
+    pub anonymous_age_max: Duration,
+    /// The same after a login.
+    pub logged_in_age_max: Duration,
 }
 
 impl Default for Limits {
@@ -132,6 +136,8 @@ impl Default for Limits {
             max_logon_failures: 3,
             inactivity_timeout: Duration::from_secs(300),
             connection_timeout: Duration::from_secs(600),
+            anonymous_age_max: Duration::from_secs(600),
+            logged_in_age_max: Duration::from_secs(600),
         }
     }
 }
@@ -193,7 +199,7 @@ impl SessionConfig {
             auth_tls: Vec::new(),
             limits: Limits::default(),
             require_ehlo_domain: false,
-            leniencies: Leniencies::harmless(),
+            leniencies: Leniencies::all(),
             strict_order: false,
             xclient: false,
             transcript: false,

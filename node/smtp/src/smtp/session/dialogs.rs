@@ -23,8 +23,7 @@ impl Server {
         let mut config = SessionConfig::new("relay.example", [192, 0, 2, 7].into());
         config.session_id = "0123456789ABCDEF".to_owned();
         config.strict_order = with.contains(&"strict");
-        let tolerates =
-            |leniency: &Leniency| with.contains(&leniency.as_str()) || leniency.is_harmless() && !config.strict_order;
+        let tolerates = |leniency: &Leniency| with.contains(&leniency.as_str()) || !config.strict_order;
         config.leniencies = Leniency::ALL.into_iter().filter(tolerates).collect();
         if let Some(time) = with.iter().find_map(|word| word.strip_prefix("inactivity_timeout=")) {
             config.limits.inactivity_timeout = Duration::from_secs(time.trim_end_matches('s').parse().unwrap());

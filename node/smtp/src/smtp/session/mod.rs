@@ -27,6 +27,8 @@ mod dialogs;
 #[cfg(test)]
 mod extensions_tests;
 #[cfg(test)]
+mod scripts_tests;
+#[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
@@ -59,6 +61,8 @@ const FIRST_MESSAGE_GRACE: Duration = Duration::from_secs(5);
 /// Octets of mail data that must arrive within `inactivity_timeout`. Single octets now and then do not count as
 /// activity.
 const DATA_PROGRESS: usize = 1024;
+/// What `echo QUIT | nc` sends, a common health check. No command follows it, so every connector accepts it.
+const BARE_QUIT: &[u8] = b"QUIT\n";
 
 /// An SMTP session, from the greeting to the end of the connection.
 #[derive(Debug)]
@@ -89,6 +93,7 @@ pub struct Session {
     transaction: Option<Transaction>,
     bypass_size_limit: bool,
     shutting_down: bool,
+    is_drained: bool,
     /// Whether a line contained `AUTH` or could not be read. After that, an unknown line may be a secret, and the
     /// transcript masks it.
     auth_seen: bool,
@@ -267,6 +272,7 @@ impl Session {
             transaction: None,
             bypass_size_limit: false,
             shutting_down: false,
+            is_drained: false,
             auth_seen: false,
             bare_lf_noted: false,
             has_spoken: false,
@@ -348,6 +354,10 @@ impl Session {
             }
             self.actions.retain(|action| matches!(action, Action::Abort));
             self.queued = 0;
+            if self.stalled() == Some(Stalled::DotAndLineFeed) {
+                // The client believes that its message was sent. The refusal leaves a record.
+                return self.refuse_false_end();
+            }
             self.close(CloseReason::Disconnected);
         }
     }
@@ -358,6 +368,11 @@ impl Session {
     pub fn handle_shutdown(&mut self, now: Instant) {
         self.now = now;
         self.shutting_down = true;
+    }
+
+    /// On a drained node a session grows no older than `connection_timeout`, so that the drain comes to an end.
+    pub fn set_drained(&mut self, is_drained: bool) {
+        self.is_drained = is_drained;
     }
 
     /// An administrator ends the session: it replies `421` now, and an unfinished message is discarded. While the
@@ -374,7 +389,9 @@ impl Session {
     /// Call it when the time of [`Session::poll_timeout`] has passed.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.now = now;
-        if self.inactivity_deadline().is_some_and(|deadline| now >= deadline) {
+        if self.false_end_deadline().is_some_and(|deadline| now >= deadline) {
+            self.refuse_false_end();
+        } else if self.inactivity_deadline().is_some_and(|deadline| now >= deadline) {
             if let Some(stalled) = self.stalled() {
                 self.act(Action::Note(Note::Stalled(stalled)));
             }
@@ -413,7 +430,12 @@ impl Session {
     /// driver, which has its own deadlines.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let deadlines = [self.inactivity_deadline(), self.connection_deadline(), self.first_message_deadline()];
+        let deadlines = [
+            self.false_end_deadline(),
+            self.inactivity_deadline(),
+            self.connection_deadline(),
+            self.first_message_deadline(),
+        ];
         deadlines.into_iter().flatten().min()
     }
 }
@@ -470,9 +492,11 @@ impl Session {
             return true;
         }
         let (mut auth, mut bdat, mut line_start) = (false, false, LineStart::default());
+        let mut is_bare_quit = false;
         let limit = |start: &[u8]| {
             // Checked here because only now the rest of a previous line that was too long has been skipped.
             bdat = command::is_bdat(start);
+            is_bare_quit = start.get(..BARE_QUIT.len()).is_some_and(|start| start.eq_ignore_ascii_case(BARE_QUIT));
             line_start = LineStart::of(start);
             let limit = command::line_limit(start);
             auth = limit == command::AUTH_LINE_MAX;
@@ -480,10 +504,15 @@ impl Session {
         };
         // Lines share one buffer, so most commands allocate nothing.
         let (mut line, bare_lf) = (std::mem::take(&mut self.line), self.accepts_bare_lf());
-        let Some(read) = self.input.next_line(limit, bare_lf, &mut line) else {
+        let Some(mut read) = self.input.next_line(limit, bare_lf, &mut line) else {
             self.line = line;
             return false;
         };
+        if is_bare_quit {
+            line.clear();
+            line.extend_from_slice(b"QUIT");
+            read = Ok(LineEnd::CrLf);
+        }
         self.line_start = line_start;
         // Between two chunks only message octets count as progress: empty chunks would otherwise hold a session open
         // for ever.
@@ -611,16 +640,25 @@ impl Session {
     }
 
     /// When the connection is too old. A message in transfer has a deadline of its own that grows with its size; a
-    /// transaction without mail data may take twice `connection_timeout`.
+    /// transaction without mail data may take `connection_timeout`, and twice that in a new session.
     fn connection_deadline(&self) -> Option<Instant> {
-        let age: Duration = self.config.limits.connection_timeout;
+        let time: Duration = self.config.limits.connection_timeout;
         match (&self.phase, &self.transaction) {
             _ if !self.can_proceed() => None,
             (Phase::Data(transfer), _) | (_, Some(Transaction { chunks: Some(transfer), .. })) => {
-                transfer.deadline(age)
+                transfer.deadline(time)
             }
-            (_, None) => self.opened.checked_add(age),
-            (_, Some(_)) => self.opened.checked_add(age.saturating_mul(2)),
+            (_, None) => self.opened.checked_add(self.age_max()),
+            (_, Some(transaction)) => self.opened.checked_add(time)?.max(transaction.began).checked_add(time),
+        }
+    }
+
+    fn age_max(&self) -> Duration {
+        let Limits { connection_timeout, anonymous_age_max, logged_in_age_max, .. } = self.config.limits;
+        match self.user() {
+            _ if self.is_drained => connection_timeout,
+            Some(_) => logged_in_age_max.max(anonymous_age_max),
+            None => anonymous_age_max,
         }
     }
 }

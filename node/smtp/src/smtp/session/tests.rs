@@ -33,8 +33,10 @@ pub(super) struct Driven {
     largest_append: usize,
 }
 
+/// A connector that rejects bare line ends.
 pub(super) fn config() -> SessionConfig {
     SessionConfig {
+        leniencies: Leniency::ALL.into_iter().filter(|leniency| *leniency != Leniency::RepairLineEndings).collect(),
         session_id: "0A1B".to_owned(),
         tls: TlsMode::Available,
         auth_tls: vec![Mechanism::Plain, Mechanism::Login],

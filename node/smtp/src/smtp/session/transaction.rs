@@ -14,6 +14,7 @@ const SPARE_RECIPIENTS_MAX: usize = 16;
 #[derive(Debug)]
 pub(super) struct Transaction {
     mail: MailCommand,
+    pub(super) began: Instant,
     pub(super) recipients: Vec<EnvelopeRecipient>,
     /// The accepted `RCPT` commands, which an alias may turn into several recipients each.
     commands: usize,
@@ -80,7 +81,7 @@ impl Session {
             }
             Verdict::Permit => {
                 let recipients = std::mem::take(&mut self.spare_recipients);
-                self.transaction = Some(Transaction { mail, recipients, commands: 0, chunks: None });
+                self.transaction = Some(Transaction { mail, began: self.now, recipients, commands: 0, chunks: None });
                 self.send(&reply::sender_ok());
             }
             Verdict::Deny(reply) => self.send_verdict(&reply),

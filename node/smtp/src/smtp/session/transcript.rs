@@ -169,7 +169,8 @@ mod tests {
         for auth in ["AUTH LOGIN\n".to_owned(), format!("AUTH PLAIN {}", "A".repeat(20_000)), "X".repeat(600) + "AUTH"]
         {
             let now = std::time::Instant::now();
-            let config = SessionConfig { transcript: true, ..SessionConfig::new("mx.test", [192, 0, 2, 7].into()) };
+            let mut config = SessionConfig { transcript: true, ..SessionConfig::new("mx.test", [192, 0, 2, 7].into()) };
+            config.leniencies = crate::smtp::Leniencies::default();
             let mut session = Session::new(config, now);
             let mut heard = Vec::new();
             for said in [auth.as_str(), "dXNlcg==\r\n", "cGFzcw==\r\n", "NOOP\r\n"] {

@@ -11,6 +11,7 @@ use super::{Action, Awaiting, CloseReason, DATA_PROGRESS, MessageLimit, Note, OU
 use crate::mail::trace_header::HeaderFacts;
 use crate::mail::{BodyType, Reply, reply};
 use crate::smtp::Leniency;
+use crate::smtp::binary_parts::BinaryParts;
 use crate::smtp::chunk::{ChunkDecoder, ChunkText};
 use crate::smtp::command::{Chunk, Command};
 use crate::smtp::data::{Collected, DataDecoder, DataFault, HeaderCollector, header_fault};
@@ -23,6 +24,11 @@ const OVERSIZE_READ: u64 = 128 * 1024 * 1024;
 /// Apache (`MinRate`) and Postfix (`smtpd_min_data_rate`) use the same number.
 const OCTETS_PER_SECOND: u64 = 500;
 
+/// Silence after a dot with LF alone, after which the client is taken to wait for its reply. A slow upload gets twice its
+/// longest pause more, up to the maximum.
+const FALSE_END_SILENCE: Duration = Duration::from_secs(5);
+const FALSE_END_SILENCE_MAX: Duration = Duration::from_secs(30);
+
 /// A message being received.
 #[derive(Debug)]
 pub(super) struct Transfer {
@@ -33,6 +39,9 @@ pub(super) struct Transfer {
     stage: Stage,
     /// Whether the repair of its line ends has been reported.
     repaired: bool,
+    binary_parts: BinaryParts,
+    last_input: Instant,
+    longest_pause: Duration,
 }
 
 /// How the end of the message is recognised.
@@ -64,7 +73,16 @@ struct Decoded {
 
 impl Transfer {
     fn new(framing: Framing, stage: Stage, began: Instant) -> Box<Self> {
-        Box::new(Self { framing, began, size: 0, stage, repaired: false })
+        Box::new(Self {
+            framing,
+            began,
+            size: 0,
+            stage,
+            repaired: false,
+            binary_parts: BinaryParts::default(),
+            last_input: began,
+            longest_pause: Duration::ZERO,
+        })
     }
 
     /// When the transfer times out: `time` after its start, plus the time that its size allows at
@@ -76,6 +94,11 @@ impl Transfer {
     /// Whether the client's last line is a dot that does not end the message.
     fn ends_in_bare_dot(&self) -> bool {
         matches!(&self.framing, Framing::Dot(decoder) if decoder.ends_in_bare_dot())
+    }
+
+    fn note_input(&mut self, now: Instant) {
+        self.longest_pause = self.longest_pause.max(now.saturating_duration_since(self.last_input));
+        self.last_input = now;
     }
 
     /// Whether the driver may hold a part of the message.
@@ -262,6 +285,24 @@ impl Session {
         }
     }
 
+    /// When a client that is silent after a dot with LF alone is refused.
+    pub(super) fn false_end_deadline(&self) -> Option<Instant> {
+        match &self.phase {
+            Phase::Data(transfer) if transfer.ends_in_bare_dot() => {
+                let silence = FALSE_END_SILENCE.saturating_add(transfer.longest_pause.saturating_mul(2));
+                transfer.last_input.checked_add(silence.min(FALSE_END_SILENCE_MAX))
+            }
+            _ => None,
+        }
+    }
+
+    /// The refusal is temporary, so that an upload which only paused there is sent again.
+    pub(super) fn refuse_false_end(&mut self) {
+        self.act(Action::Note(Note::Stalled(Stalled::DotAndLineFeed)));
+        self.send(&reply::false_end_of_data());
+        self.close(CloseReason::LineEndings);
+    }
+
     /// The driver could not store the message: it is read to its end and refused with `reply`.
     pub fn handle_append_failed(&mut self, now: Instant, reply: Reply) {
         self.now = now;
@@ -295,6 +336,8 @@ impl Session {
         transfer.size = transfer.size.saturating_add(u64::try_from(message.len()).unwrap_or(u64::MAX));
         let size = transfer.size;
         let tell = repaired && !mem::replace(&mut transfer.repaired, repaired);
+        transfer.note_input(self.now);
+        transfer.binary_parts.push(&message);
         self.input.consume(used);
         self.count_progress(used);
         if tell {
@@ -410,6 +453,9 @@ impl Session {
             return self.end_of_chunk(chunk);
         }
         self.progress();
+        if matches!(&self.phase, Phase::Data(transfer) if transfer.repaired && transfer.binary_parts.is_found()) {
+            self.refuse_message(reply::bare_line_end_in_binary());
+        }
         if let Phase::Data(transfer) = &mut self.phase
             && let Stage::Header(collector) = &mut transfer.stage
         {
