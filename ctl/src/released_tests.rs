@@ -1,4 +1,5 @@
-//! Checks that every command, argument and flag of a released version is still accepted, so that scripts keep working.
+//! Checks that every command, argument and flag of the previous release is still accepted, so that scripts keep
+//! working.
 #![allow(clippy::unwrap_used)]
 
 use clap::Command;
@@ -6,12 +7,7 @@ use clap::Command;
 use crate::cli;
 
 /// A line: the command, its arguments in brackets, its flags. A line without a command has the global options.
-const RELEASES: [&str; 4] = [
-    include_str!("../../tests/released/0.1.0/posthousectl.txt"),
-    include_str!("../../tests/released/0.2.0/posthousectl.txt"),
-    include_str!("../../tests/released/0.3.0/posthousectl.txt"),
-    include_str!("../../tests/released/0.4.0/posthousectl.txt"),
-];
+const COMMANDS: &str = include_str!("../../tests/released/0.5.0/posthousectl.txt");
 
 fn has_flag(command: &Command, name: &str) -> bool {
     command
@@ -23,7 +19,7 @@ fn has_flag(command: &Command, name: &str) -> bool {
 fn released_commands_are_accepted() {
     let mut top = cli::command();
     top.build();
-    for line in RELEASES.into_iter().flat_map(str::lines) {
+    for line in COMMANDS.lines() {
         let words = line.split_whitespace().take_while(|word| !word.starts_with(['[', '<', '-']));
         let command = words.fold(&top, |command, word| {
             command.find_subcommand(word).unwrap_or_else(|| panic!("no command {word:?}: {line}"))

@@ -12,6 +12,7 @@ pub mod faults;
 pub mod filed;
 pub mod ledger;
 pub mod needs;
+pub mod released;
 mod said;
 pub mod servers;
 pub mod shells;

@@ -82,23 +82,16 @@ mod tests {
         assert_eq!(text, "name,revision,type,added\r\ncorp.example,7,relay,true\r\n");
     }
 
-    /// That version sorted the fields after the first by name.
     #[test]
-    fn columns_of_0_4_0_keep_their_places() {
-        let released: Value = serde_json::from_str(include_str!("../../../tests/released/0.4.0/openapi.json")).unwrap();
-        let mut compared = 0;
-        for [schemas, message, columns] in lists() {
-            let Some(fields) = released["components"]["schemas"][message]["properties"].as_object() else { continue };
-            let columns: Vec<&str> = columns.split(',').collect();
-            let mut sorted: BTreeSet<&str> = fields.keys().map(String::as_str).collect();
-            sorted.remove(columns[0]);
-            if schemas == "front-backends" {
-                sorted.insert("front");
+    fn released_columns_keep_their_places() {
+        let lines = include_str!("../../../tests/released/0.5.0/columns.txt").lines();
+        for line in lines.filter(|line| !line.starts_with('#')) {
+            let [schemas, _, released]: [&str; 3] = line.split(" | ").collect::<Vec<_>>().try_into().unwrap();
+            let released: Vec<&str> = released.split(',').collect();
+            for schema in schemas.split(' ') {
+                assert!(columns(schema).starts_with(&released), "{schema}: {:?}", columns(schema));
             }
-            assert!(columns[1..].starts_with(&Vec::from_iter(sorted)), "{schemas}: {columns:?}");
-            compared += 1;
         }
-        assert!(compared >= 37, "{compared}");
     }
 
     /// Otherwise the next new field could move it.

@@ -12,11 +12,10 @@ use super::token_endpoint::{reply, request_with_body};
 #[derive(Clone)]
 pub struct AlertReceiver {
     addr: SocketAddr,
+    /// The only path that it serves.
+    path: &'static str,
     alerts: Arc<Mutex<Vec<Value>>>,
 }
-
-/// The only path that it serves.
-const PATH: &str = "/hooks/s3cret-path";
 
 impl AlertReceiver {
     pub fn start(tls: &TlsServer) -> Self {
@@ -24,13 +23,17 @@ impl AlertReceiver {
     }
 
     pub fn start_at(addr: &str, tls: &TlsServer) -> Self {
+        Self::start_with_path(addr, "/hooks/s3cret-path", tls)
+    }
+
+    pub fn start_with_path(addr: &str, path: &'static str, tls: &TlsServer) -> Self {
         let listener = TcpListener::bind(addr).unwrap();
-        let receiver = Self { addr: listener.local_addr().unwrap(), alerts: Arc::default() };
+        let receiver = Self { addr: listener.local_addr().unwrap(), path, alerts: Arc::default() };
         let (alerts, tls) = (Arc::clone(&receiver.alerts), tls.clone());
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten().map(|stream| tls.accept(stream)) {
                 let Ok((line, body)) = request_with_body(&mut stream) else { continue };
-                let is_known = line == format!("POST {PATH} HTTP/1.1");
+                let is_known = line == format!("POST {path} HTTP/1.1");
                 alerts.lock().unwrap().extend(is_known.then(|| serde_json::from_str(&body).unwrap()));
                 _ = reply(&mut stream, if is_known { 200 } else { 404 }, "", "ok");
             }
@@ -38,8 +41,12 @@ impl AlertReceiver {
         receiver
     }
 
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
     pub fn url(&self) -> String {
-        format!("https://{}{PATH}", self.addr)
+        format!("https://{}{}", self.addr, self.path)
     }
 
     /// The alerts that have begun and not ended.

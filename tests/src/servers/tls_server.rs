@@ -87,7 +87,7 @@ impl TlsServer {
         Self::of(certificate, key)
     }
 
-    fn of(certificate: PathBuf, key: PathBuf) -> Self {
+    pub fn of(certificate: PathBuf, key: PathBuf) -> Self {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let chain = vec![CertificateDer::from_pem_file(&certificate).unwrap()];
         let private_key = PrivateKeyDer::from_pem_file(&key).unwrap();

@@ -10,36 +10,49 @@ struct Release {
     version: &'static str,
     /// Its state. Each line has the key in hexadecimal and the value without its version byte.
     objects: &'static str,
+    /// The state before the log, in the same form. Empty unless the cluster was rebuilt.
+    snapshot: &'static str,
     /// Its log. Each line has the revision and the command without its version byte.
     log: &'static str,
     /// The digest that its nodes reported.
     digest: &'static str,
 }
 
-const RELEASES: [Release; 4] = [
+const RELEASES: [Release; 5] = [
     Release {
         version: "0.1.0",
         objects: include_str!("../../../../tests/released/0.1.0/objects.txt"),
+        snapshot: "",
         log: include_str!("../../../../tests/released/0.1.0/log.txt"),
         digest: "2521528f404d3f3a",
     },
     Release {
         version: "0.2.0",
         objects: include_str!("../../../../tests/released/0.2.0/objects.txt"),
+        snapshot: "",
         log: include_str!("../../../../tests/released/0.2.0/log.txt"),
         digest: "031e2f79f28e3535",
     },
     Release {
         version: "0.3.0",
         objects: include_str!("../../../../tests/released/0.3.0/objects.txt"),
+        snapshot: "",
         log: include_str!("../../../../tests/released/0.3.0/log.txt"),
         digest: "abe200b0d4d2bec8",
     },
     Release {
         version: "0.4.0",
         objects: include_str!("../../../../tests/released/0.4.0/objects.txt"),
+        snapshot: "",
         log: include_str!("../../../../tests/released/0.4.0/log.txt"),
         digest: "b3ab81fa298a3371",
+    },
+    Release {
+        version: "0.5.0",
+        objects: include_str!("../../../../tests/released/0.5.0/objects.txt"),
+        snapshot: include_str!("../../../../tests/released/0.5.0/snapshot.txt"),
+        log: include_str!("../../../../tests/released/0.5.0/log.txt"),
+        digest: "a0a4d4c611b170fc",
     },
 ];
 
@@ -77,8 +90,8 @@ fn released_objects_keep_their_bytes() {
 
 #[test]
 fn released_logs_give_the_same_state() {
-    for Release { version, objects, log, digest } in RELEASES {
-        let mut state = ClusterState::default();
+    for Release { version, objects, snapshot, log, digest } in RELEASES {
+        let mut state = released_state(snapshot);
         for (revision, command) in lines(log) {
             let command = Command::decode(&[&[COMMAND_VERSION], command.as_bytes()].concat()).unwrap();
             apply(&mut state, &command, revision.parse().unwrap());
@@ -103,9 +116,9 @@ fn a_rotation_leaves_no_released_secret_behind() {
             ca_bridge: String::new(),
             what: String::new(),
             resealed: state.resealed(|_, _| Ok::<_, ()>(new())).unwrap(),
-            base: 9_999,
+            base: 9_999_999,
         };
-        run(&mut state, 10_000, Change::PutAuthority(Box::new(authority)));
+        run(&mut state, 10_000_000, Change::PutAuthority(Box::new(authority)));
         let mut count = 0;
         // The history has earlier secrets, which earlier data keys open.
         for key in state.object_keys().into_iter().filter(|key| key.kind() != ObjectKind::History) {

@@ -11,6 +11,7 @@ mod persistence;
 mod planned_work;
 mod procedures;
 mod released;
+mod released_breaks;
 mod released_console;
 mod released_output;
 mod replaced_disk;

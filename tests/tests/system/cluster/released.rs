@@ -1,19 +1,25 @@
-//! The data and command lines of released versions still work. See `tests/released/README.md`.
+//! The data of each release opens, and what the previous release offered still works.
+//! See `tests/released/README.md`.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
 use std::process::Command;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use jiff::Timestamp;
 use posthouse_tests::cluster::{START, is_report, lock_fixed_ports};
+use posthouse_tests::released::{previous_version, released_file};
+use posthouse_tests::servers::alert_receiver::AlertReceiver;
+use posthouse_tests::servers::http_proxy::HttpProxy;
+use posthouse_tests::servers::tls_server::TlsServer;
 use posthouse_tests::tools::at_time;
-use posthouse_tests::{Ctl, Device, Outcome, Proc, Trust, Wire, binary, needs, repository, until};
+use posthouse_tests::{Ctl, Device, Outcome, Proc, Trust, Wire, binary, needs, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+
+use super::released_breaks::is_break;
 
 #[test]
 fn data_of_0_1_0_opens_whole() {
@@ -42,7 +48,7 @@ fn data_of_0_2_0_opens_whole() {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn data_of_0_3_0_opens_whole() {
-    needs!("zstd", "curl");
+    needs!("zstd");
     let mut cluster = Released::unpack("0.3.0");
     cluster.start_unchanged();
     cluster.both_passwords_log_in();
@@ -56,42 +62,65 @@ fn data_of_0_3_0_opens_whole() {
 }
 
 #[test]
-#[ignore = "full: CI has the calls and addresses of 0.4.0"]
-fn calls_and_addresses_of_0_3_0_answer() {
-    needs!("zstd", "curl");
-    let mut cluster = Released::unpack("0.3.0");
-    cluster.start_unchanged();
-    cluster.calls_take_their_fields();
-    let traffic = cluster.make_traffic();
-    cluster.calls_answer_with_their_fields();
-    drop(traffic);
-    cluster.console_addresses_answer();
-}
-
-#[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn data_of_0_4_0_opens_whole() {
-    needs!("zstd", "curl");
+    needs!("zstd");
     let mut cluster = Released::unpack("0.4.0");
     cluster.start_unchanged();
-    cluster.only_the_loss_of_n2_is_open();
+    cluster.losses_are_open(&["n2"]);
     cluster.both_passwords_log_in();
     cluster.logs_in("mfp", "Kept.Directory.Password.1");
     cluster.user_and_token_are_viewers();
     cluster.exported_files_change_nothing();
-    cluster.calls_take_their_fields();
-    cluster.description_has_its_parts();
-
-    let traffic = cluster.make_traffic();
-    cluster.calls_answer_with_their_fields();
-    cluster.csv_columns_have_their_places();
-    cluster.metrics_have_their_types_and_labels();
-    drop(traffic);
-
-    cluster.console_addresses_answer();
     cluster.held_and_failed_messages_leave_unchanged(31);
     cluster.stop();
     cluster.backup_restores();
+}
+
+#[test]
+#[ignore = "extended: a quick test covers its subject"]
+fn data_of_0_5_0_opens_whole() {
+    needs!("zstd", "curl");
+    let mut cluster = Released::unpack("0.5.0");
+    let alerts = cluster.receive_alerts();
+    cluster.start_unchanged();
+    cluster.losses_are_open(&["n2", "n3"]);
+    cluster.both_passwords_log_in();
+    cluster.logs_in("mfp", "Kept.Directory.Password.1");
+    cluster.user_and_token_are_viewers();
+    cluster.exported_files_change_nothing();
+    cluster.offers_what_it_did();
+    until(START, "the alert that n1 has sent without a leader ends", || alerts.alerts("no_leader:n1", "ended").pop());
+
+    let _remembered = cluster.sink("sink-named", "127.0.65.22:29526", "maildir");
+    cluster.held_and_failed_messages_leave_unchanged(35);
+    cluster.stop();
+    cluster.backup_restores();
+}
+
+/// `n1` has queued the copies of the other nodes, by `node deliver-alone --with-copies`.
+#[test]
+#[ignore = "extended: a quick test covers its subject"]
+fn a_lone_node_of_0_5_0_keeps_its_queue() {
+    needs!("zstd");
+    let mut cluster = Released::unpack("0.5.0");
+    std::fs::remove_dir_all(cluster.path("n1")).unwrap();
+    cluster.extract("alone.tar.zst", &["n1/node.toml"]);
+    cluster.start(&["n1"]);
+    let list = ["queue", "list", "--endpoint", "127.0.0.1:27101"];
+    let then = cluster.expected("queue_list");
+    let count = |answer: &Value| answer["messages"].as_array().map(Vec::len);
+    let now =
+        until(START, "n1 lists its queue", || cluster.ctl.try_json(&list).filter(|now| count(now) == count(&then)));
+    let without_lease = |mut answer: Value| {
+        for message in answer["messages"].as_array_mut().unwrap() {
+            message["awaits_quorum"].take();
+        }
+        answer["messages"].take()
+    };
+    // The order to deliver alone ends with the process.
+    assert_kept(&without_lease(now), &without_lease(then), "queue_list.messages", false);
+    cluster.stop();
 }
 
 /// `n2` has 15 of the 16 messages, and `n1` has their copies.
@@ -109,9 +138,8 @@ fn copies_of_0_2_0_are_taken_over() {
 
 #[test]
 fn released_flags_of_posthouse_are_accepted() {
-    let lists = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"]
-        .map(|version| std::fs::read_to_string(released(version, "posthouse.txt")).unwrap());
-    for line in lists.iter().flat_map(|list| list.lines()) {
+    let list = std::fs::read_to_string(released_file(previous_version(), "posthouse.txt")).unwrap();
+    for line in list.lines() {
         let mut words = line.split(' ');
         let command = words.next().unwrap();
         for flag in words.filter(|word| word.starts_with("--")) {
@@ -123,13 +151,9 @@ fn released_flags_of_posthouse_are_accepted() {
     }
 }
 
-fn released(version: &str, name: &str) -> PathBuf {
-    repository().join("tests/released").join(version).join(name)
-}
-
 /// The cluster of a released version, run by the programs of this build. It keeps its ports, which are in its state.
 pub(super) struct Released {
-    pub(super) version: &'static str,
+    version: &'static str,
     nodes: Vec<Proc>,
     pub(super) ctl: Ctl,
     /// The words before each program, which may set its clock.
@@ -140,41 +164,51 @@ pub(super) struct Released {
 }
 
 impl Released {
-    fn unpack(version: &'static str) -> Self {
+    pub(super) fn unpack(version: &'static str) -> Self {
         let ports = lock_fixed_ports();
         let dir = tempfile::Builder::new().prefix("posthouse-test-").tempdir().unwrap();
-        let root = dir.path().to_str().unwrap();
-        let unpacked =
-            Command::new("tar").arg("-xf").arg(released(version, "cluster.tar.zst")).args(["-C", root]).status();
-        assert!(unpacked.unwrap().success());
-        for name in ["n1/node.toml", "n2/node.toml", "n3/node.toml", "front/front.toml"] {
-            let file = dir.path().join(name);
+        let stopped = STOPPED.iter().find(|(known, _)| *known == version);
+        let under = stopped.map(|(_, time)| at_time(dir.path(), time.parse().unwrap())).unwrap_or_default();
+        let contexts = dir.path().join("ctl").display().to_string();
+        let ctl = Ctl::new(&["--config-dir", &contexts, "--context", "quickstart"]).under(under.clone());
+        let cluster = Self { version, nodes: Vec::new(), ctl, under, dir, _ports: ports };
+        cluster.extract("cluster.tar.zst", &["n1/node.toml", "n2/node.toml", "n3/node.toml", "front/front.toml"]);
+        cluster
+    }
+
+    /// Unpacks an archive, and adapts its node and front `files`.
+    fn extract(&self, archive: &str, files: &[&str]) {
+        let root = self.dir.path().to_str().unwrap();
+        let archive = released_file(self.version, archive);
+        assert!(Command::new("tar").arg("-xf").arg(archive).args(["-C", root]).status().unwrap().success());
+        for name in files {
+            let file = self.path(name);
             let mut text = std::fs::read_to_string(&file).unwrap().replace("/srv/posthouse", root);
             if name.ends_with("node.toml") {
                 text += OLD_MESSAGES;
             }
             std::fs::write(file, text).unwrap();
         }
-        let stopped = STOPPED.iter().find(|(known, _)| *known == version);
-        let under = stopped.map(|(_, time)| at_time(dir.path(), time.parse().unwrap())).unwrap_or_default();
-        let ctl = Ctl::new(&["--config-dir", &format!("{root}/ctl"), "--context", "quickstart"]).under(under.clone());
-        Self { version, nodes: Vec::new(), ctl, under, dir, _ports: ports }
     }
 
     /// A file beside the archive.
     pub(super) fn list(&self, name: &str) -> String {
-        std::fs::read_to_string(released(self.version, name)).unwrap()
+        std::fs::read_to_string(released_file(self.version, name)).unwrap()
     }
 
     pub(super) fn path(&self, name: &str) -> String {
         self.dir.path().join(name).display().to_string()
     }
 
-    fn run(&self, name: &str, args: &[&str]) -> Proc {
+    pub(super) fn run(&self, name: &str, args: &[&str]) -> Proc {
         let program = binary("posthouse").display().to_string();
         let mut words = [&self.under[..], &[program]].concat();
         words.extend(args.iter().map(|&word| word.to_owned()));
         Proc::start(name, self.dir.path(), words[0].as_ref(), &words[1..])
+    }
+
+    fn sink(&self, name: &str, address: &str, maildir: &str) -> Proc {
+        self.run(name, &["sink", "--listen", address, "--maildir", &self.path(maildir)])
     }
 
     fn start(&mut self, names: &[&str]) {
@@ -194,8 +228,8 @@ impl Released {
         until(START, "the members are ready and have the same state", || {
             let status = self.ctl.try_json(&["cluster", "status"])?;
             let members = status["members"].as_array()?;
-            let agree =
-                members.iter().all(|member| member["ready"] == true && member["digest"] == members[0]["digest"]);
+            let is_ready = |member: &Value| member["ready"] == true || member["state"] == "draining";
+            let agree = members.iter().all(|member| is_ready(member) && member["digest"] == members[0]["digest"]);
             (status["leader"].is_string() && members.len() == count && agree).then_some(())
         });
     }
@@ -222,10 +256,13 @@ impl Released {
         }
     }
 
+    fn expected(&self, name: &str) -> Value {
+        serde_json::from_slice(&std::fs::read(self.path(&format!("expected/{name}.json"))).unwrap()).unwrap()
+    }
+
     /// Runs the command that a file in `expected/` is named after, and compares the answer with the file.
     fn assert_answer(&self, name: &str) {
-        let then = std::fs::read(self.path(&format!("expected/{name}.json"))).unwrap();
-        let then: Value = serde_json::from_slice(&then).unwrap();
+        let then = self.expected(name);
         if name == "history_list" {
             // Nodes have announced their new version since the release.
             let now = self.ctl.json(&["history", "list", "--limit", "1000"]);
@@ -292,7 +329,7 @@ impl Released {
     /// session. Returns the front and the session.
     fn make_traffic(&self) -> (Proc, Wire) {
         let front = self.run("front", &["front", "--config", &self.path("front/front.toml")]);
-        let _sink = self.run("sink", &["sink", "--listen", SINK, "--maildir", &self.path("traffic")]);
+        let _sink = self.sink("sink", SINK, "traffic");
         let session = until(START, "the front has a node", || Wire::greeted("127.0.31.7", FRONT).ok());
         until(START, "the sink listens", || std::net::TcpStream::connect(SINK).ok());
         let outcome = Device::new("127.0.43.5", FRONT).send("traffic", "x@partner.example");
@@ -308,9 +345,37 @@ impl Released {
         (front, session)
     }
 
-    fn only_the_loss_of_n2_is_open(&self) {
-        let said = self.ctl.says("status --strict", 1, &["accept-loss n2"]);
-        assert!(!said.contains("accept-loss n1"), "{said}");
+    /// Calls, addresses, metrics and columns, for the previous release.
+    fn offers_what_it_did(&self) {
+        assert_eq!(self.version, previous_version());
+        self.calls_take_their_fields();
+        self.description_has_its_parts();
+
+        let traffic = self.make_traffic();
+        self.calls_answer_with_their_fields();
+        self.csv_columns_have_their_places();
+        self.metrics_have_their_types_and_labels();
+        drop(traffic);
+
+        self.console_addresses_answer();
+    }
+
+    /// Starts the receiver of the alert `ops`, behind the cluster's proxy.
+    fn receive_alerts(&self) -> AlertReceiver {
+        let pem = self.dir.path().join("servers/server.pem");
+        let tls = TlsServer::of(pem.clone(), pem);
+        let receiver = AlertReceiver::start_with_path("127.0.0.1:0", "/hook/Kept.Alert.Secret.1", &tls);
+        let proxy = HttpProxy::start_at(local(29_128));
+        proxy.require("relay", "Kept.Proxy.Password.1");
+        proxy.lead_to(receiver.addr());
+        receiver
+    }
+
+    fn losses_are_open(&self, nodes: &[&str]) {
+        let said = self.ctl.says("status --strict", 1, &[]);
+        for node in ["n1", "n2", "n3"] {
+            assert_eq!(said.contains(&format!("accept-loss {node}")), nodes.contains(&node), "{node}: {said}");
+        }
     }
 
     fn features_of_0_4_0_wait_for_their_level(&self) {
@@ -356,7 +421,7 @@ impl Released {
     /// Starts the sink and waits until it has the queued messages. The rule that held three of them has expired, so
     /// the sink must not run before the queue has been compared.
     fn deliver_queue(&self) -> Proc {
-        let sink = self.run("sink", &["sink", "--listen", SINK, "--maildir", &self.path("maildir")]);
+        let sink = self.sink("sink", SINK, "maildir");
         let route = ["route", "set", "waiting.example", "--to", SINK, "--no-wait"];
         until(START, "the route leads to the sink", || self.ctl.run(&route).status.success().then_some(()));
         until(START, "the queued messages arrive", || {
@@ -416,7 +481,8 @@ impl Released {
 }
 
 /// Just after these clusters were killed. Their programs run at this time, because much of their data expires.
-const STOPPED: [(&str, &str); 2] = [("0.3.0", "2026-12-29T18:03:00Z"), ("0.4.0", "2027-01-01T21:35:00Z")];
+const STOPPED: [(&str, &str); 3] =
+    [("0.3.0", "2026-12-29T18:03:00Z"), ("0.4.0", "2027-01-01T21:35:00Z"), ("0.5.0", "2027-01-05T16:00:30Z")];
 
 const FRONT: SocketAddr = local(22_525);
 /// Port 587 of `n1`.
@@ -456,7 +522,7 @@ fn queued_ids() -> Vec<String> {
 fn assert_kept(now: &Value, then: &Value, place: &str, is_aged: bool) {
     match then {
         Value::Object(fields) => {
-            for (name, then) in fields {
+            for (name, then) in fields.iter().filter(|(name, _)| !is_break(name)) {
                 assert!(now.get(name).is_some(), "{place} lacks {name}: {now}");
                 if !is_volatile(place, name) {
                     assert_kept(&now[name], then, &format!("{place}.{name}"), is_aged);
@@ -483,13 +549,15 @@ fn assert_kept(now: &Value, then: &Value, place: &str, is_aged: bool) {
             let ages = is_aged && (place.ends_with(".tokens") || place.ends_with(".rules"));
             let mut items: Vec<&Value> = items.iter().filter(|item| !(ages && has_expired(item))).collect();
             if place == "status.certificates" {
-                // A front's certificate is listed while the front is connected.
-                items.retain(|item| item["kind"] != "front");
+                // A front's certificate is listed while the front is connected, and a user's once it has been used.
+                items.retain(|item| item["kind"] != "front" && item["name"] != "stays");
             }
             // Later versions have more settings.
             let is_open = place.ends_with(".settings");
             let length = now.as_array().map_or(0, Vec::len);
-            assert!(length == items.len() || is_open && length > items.len(), "{place}: {now}");
+            // Each hour since then has a row.
+            let grows = is_open || place.starts_with("report_--per_hour") && place.ends_with(".rows");
+            assert!(length == items.len() || grows && length > items.len(), "{place}: {now}");
             for (index, then) in items.into_iter().enumerate() {
                 let same = |now: &&Value| now["key"] == then["key"];
                 let found = if is_open { now.as_array().into_iter().flatten().find(same) } else { now.get(index) };
@@ -520,6 +588,10 @@ fn is_volatile(place: &str, field: &str) -> bool {
         // Nodes count in memory.
         "device" => &["held_by_quota"],
         "quota" => &["clients", "quotas"],
+        // A period that has not ended goes up to the present hour.
+        "report" => &["to"],
+        // Nodes remember the last message in memory, and no front runs.
+        "status" if field.starts_with("last_") || field == "verdict" => return true,
         "status" => &["answered_by", "healthy", "leader", "mail_risks", "term", "warning_details", "warnings"],
         "settings" => &["meaning"],
         // A restored cluster has no sign-ins. `user show` has them before that.

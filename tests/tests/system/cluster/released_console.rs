@@ -1,4 +1,4 @@
-//! The JSON API and the console's addresses of a released version still answer, on the cluster that it stored.
+//! The JSON API and the console's addresses of the previous release still answer, on the cluster that it stored.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeMap;
@@ -8,6 +8,7 @@ use posthouse_tests::clients::visitor::{Page, Visitor};
 use serde_json::Value;
 
 use super::released::Released;
+use super::released_breaks::is_break;
 use super::released_output::assert_columns;
 
 impl Released {
@@ -85,7 +86,7 @@ fn assert_described(now: &Value, then: &Value, place: &str) {
             assert!(now.is_object(), "{place} is gone");
             for (name, then) in fields {
                 let is_sentence = then.is_string() && ["description", "summary"].contains(&name.as_str());
-                if !is_sentence {
+                if !is_sentence && !is_break(name) {
                     assert_described(&now[name], then, &format!("{place}/{name}"));
                 }
             }
@@ -98,8 +99,6 @@ fn assert_described(now: &Value, then: &Value, place: &str) {
                 assert_described(&now[index], then, &format!("{place}/{index}"));
             }
         }
-        // The released format was wrong: generated Java clients cut such numbers.
-        _ if then == "uint64" => assert_eq!(now, "int64", "{place}"),
         _ => assert_eq!(now, then, "{place}"),
     }
 }
@@ -113,7 +112,7 @@ fn missing(now: &Value, then: &Value, place: &str) -> Vec<String> {
                 let place = format!("{place}.{name}");
                 now.get(name).map_or_else(|| vec![place.clone()], |now| missing(now, then, &place))
             };
-            then.iter().flat_map(of_field).collect()
+            then.iter().filter(|(name, _)| !is_break(name)).flat_map(of_field).collect()
         }
         (Value::Array(now), Value::Array(then)) if !then.is_empty() => {
             let best = now.iter().map(|now| missing(now, &then[0], place)).min_by_key(Vec::len);

@@ -1,4 +1,4 @@
-//! The metrics and the CSV columns of a released version are still there, on the cluster that it stored.
+//! The metrics and the CSV columns of the previous release are still there, on the cluster that it stored.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeMap;
@@ -7,18 +7,19 @@ use posthouse_tests::{Device, Outcome, http_get};
 use regex::Regex;
 
 use super::released::Released;
+use super::released_breaks::is_break;
 
 impl Released {
     pub(super) fn csv_columns_have_their_places(&self) {
-        let lists = self.list("csv-columns.txt") + &self.list("csv-columns-more.txt");
+        let lists = self.list("csv-columns.txt");
         for (command, heading) in lists.lines().map(|line| line.split_once(": ").unwrap()) {
             assert_columns(&self.ctl.line(&format!("{command} -o csv")).1, heading, command);
         }
     }
 
-    /// The first line of each CSV file of the console, by its address. Columns have their places since 0.4.0.
+    /// The first line of each CSV file of the console, by its address.
     pub(super) fn console_headings(&self) -> BTreeMap<String, String> {
-        let list = if self.version == "0.3.0" { String::new() } else { self.list("csv-columns-console.txt") };
+        let list = self.list("csv-columns-console.txt");
         let lines = list.lines().map(|line| line.split_once(": ").unwrap());
         lines.map(|(address, heading)| (address.to_owned(), heading.to_owned())).collect()
     }
@@ -43,7 +44,7 @@ fn has_metric(pages: &str, line: &str) -> bool {
     let [name, kind, labels @ ..] = &words[..] else { panic!("{line}") };
     let has_label =
         |label: &&str| Regex::new(&format!(r"\n{name}(_bucket)?\{{(.*,)?{label}=")).unwrap().is_match(pages);
-    pages.contains(&format!("# TYPE {name} {kind}\n")) && labels.iter().all(has_label)
+    is_break(name) || pages.contains(&format!("# TYPE {name} {kind}\n")) && labels.iter().all(has_label)
 }
 
 /// Checks that a CSV text begins with the columns of `heading`.

@@ -6,4 +6,5 @@ mod faults;
 mod growing;
 mod ordinary_day;
 mod pages;
+mod released;
 mod setup;

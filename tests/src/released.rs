@@ -1,0 +1,23 @@
+//! What the releases have left for the tests. See `tests/released/README.md`.
+
+use std::path::PathBuf;
+
+use crate::repository;
+use crate::tools::cache;
+
+/// The version in the last row of the table in `tests/released/README.md`.
+pub fn previous_version() -> &'static str {
+    let rows = include_str!("../released/README.md").lines().filter_map(|line| line.strip_prefix("| "));
+    let mut releases = rows.filter(|row| row.starts_with(|first: char| first.is_ascii_digit()));
+    releases.next_back().and_then(|row| row.split(' ').next()).expect("the table has a release")
+}
+
+/// `posthouse` of the previous release, which `tests/previous_release.sh` builds.
+pub fn previous_program() -> PathBuf {
+    cache().join("posthouse-previous").join(previous_version()).join("posthouse")
+}
+
+/// A file in the folder of a release.
+pub fn released_file(version: &str, name: &str) -> PathBuf {
+    repository().join("tests/released").join(version).join(name)
+}
