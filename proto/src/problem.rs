@@ -1550,6 +1550,13 @@ pub const ALL: &[ProblemCode] = &[
         "Run the command with the context that cluster init created.",
     ),
     row(
+        "PH-UPGRADE-004",
+        Exit::Conflict,
+        "The cluster runs a version that is too old for this machine.",
+        "Only the previous release can run beside this version.",
+        "Upgrade each machine to the previous release first, or stop all nodes and start them with this version.",
+    ),
+    row(
         "PH-USE-001",
         Exit::Invalid,
         "Too many objects in one request.",

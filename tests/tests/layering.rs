@@ -48,6 +48,7 @@ const IMPORTS: &[(&str, Layers)] = &[
             ("backup", &[]),
             ("formation", &["advice"]),
             ("health", &[]),
+            ("release", &[]),
             ("secret", &[]),
             ("setting", &[]),
             ("connector", &["address", "advice", "setting"]),

@@ -211,6 +211,12 @@ impl FrontHandle {
     }
 }
 
+/// The names and cluster addresses of the nodes that the front with this directory has last known.
+pub async fn known_nodes(data_dir: &std::path::Path) -> Vec<(String, String)> {
+    let known = backends::watch::load(backends::watch::known_path(data_dir)).await;
+    known.as_ref().map(backends::watch::node_addresses).unwrap_or_default()
+}
+
 impl Front {
     /// Reads the last known backends and binds all sockets. [`Front::run`] accepts connections.
     ///

@@ -13,6 +13,7 @@ pub mod limits;
 #[cfg(test)]
 #[path = "../../../tests/src/needs.rs"]
 mod needs;
+pub mod release;
 pub mod route;
 pub mod secret;
 pub mod setting;

@@ -9,6 +9,7 @@ use hyper_util::rt::TokioIo;
 use posthouse_admin::carried;
 use posthouse_core::pki::Identity;
 use posthouse_core::tls::any_name;
+use posthouse_policy::release;
 use posthouse_policy::state::MachineKind;
 use posthouse_proto::v1::{self, formation_client::FormationClient};
 use posthouse_runtime::hosts::{self, Hosts, host_and_port};
@@ -21,6 +22,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use super::bootstrap::{Joined, deepest};
+use super::older_members;
 
 /// Pause between two rounds of questions.
 pub(super) const ASK_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,9 +83,9 @@ impl<'a> Asker<'a> {
 
     async fn exchange(&self, address: &str, join: Option<v1::JoinRequest>) -> Result<v1::AskReply, Status> {
         let exported = Arc::new(OnceLock::new());
-        let (address, export) = (address.to_owned(), Arc::clone(&exported));
+        let (called, export) = (address.to_owned(), Arc::clone(&exported));
         let connector = tower::service_fn(move |_| {
-            let (address, export) = (address.clone(), Arc::clone(&export));
+            let (address, export) = (called.clone(), Arc::clone(&export));
             async move {
                 let tcp = hosts::connect(&address).await?;
                 tcp.set_nodelay(true)?;
@@ -95,6 +97,9 @@ impl<'a> Asker<'a> {
         });
         let channel = Endpoint::from_static("http://node.posthouse.internal").connect_with_connector(connector).await;
         let channel = channel.map_err(|error| Status::unavailable(deepest(&error)))?;
+        if join.is_some() {
+            older_members::check(std::iter::once((address.to_owned(), channel.clone()))).await?;
+        }
         let binding = exported.get().copied().flatten().ok_or_else(|| Status::unavailable("it has no TLS 1.3"))?;
         let request = v1::AskRequest {
             kind: self.kind.as_str().to_owned(),
@@ -116,7 +121,7 @@ pub(super) fn in_words(status: &Status) -> String {
     match carried(status) {
         Some(problem) if problem.code == "PH-JOIN-010" => problem.cause,
         Some(problem) => format!("{}: {}; {}", problem.message, problem.cause, problem.fix),
-        None if status.code() == Code::Unimplemented => "it runs a version before 0.3.0".to_owned(),
+        None if status.code() == Code::Unimplemented => format!("its version is too old: {}", release::rule()),
         None if std::error::Error::source(status).is_none() => status.message().to_owned(),
         None => deepest(status),
     }

@@ -28,6 +28,7 @@ use tokio::time::Instant;
 use tonic::{Code, Request, Status};
 
 use super::node::Node;
+use super::older_members;
 
 /// The first node's id.
 const FIRST_NODE_ID: u64 = 1;
@@ -308,6 +309,8 @@ pub(super) async fn ask_to_join(token: &str, expected: &[&str], request: v1::Joi
         let fix = "make another one: posthousectl cluster join-token create --role ROLE";
         return Err(failure(Exit::Invalid, "PH-JOIN-006", "the join token is for another role", cause, fix));
     }
+    let member = |endpoint: &String| Some((endpoint.clone(), tls::join_channel(endpoint, &token.ca_sha256).ok()?));
+    older_members::check(token.endpoints.iter().filter_map(member)).await?;
     let (key_pem, csr_pem) = Identity::request().map_err(|error| broken("no key can be made", error))?;
     let deadline = Instant::now() + LEADER_WAIT;
     loop {

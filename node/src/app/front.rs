@@ -12,8 +12,8 @@ use posthouse_core::pki::{Identity, IdentityRole};
 use posthouse_core::rpc::{bind_local, serve_local};
 use posthouse_core::tls::Dialer;
 use posthouse_front::{
-    Front as Proxy, FrontConfig, FrontHandle, FrontOptions, Handover, Inherited, Predecessor, renew, take_over,
-    tell_serving, until_succeeded,
+    Front as Proxy, FrontConfig, FrontHandle, FrontOptions, Handover, Inherited, Predecessor, known_nodes, renew,
+    take_over, tell_serving, until_succeeded,
 };
 use posthouse_policy::state::MachineKind;
 use posthouse_proto::problem::{Exit, code};
@@ -33,7 +33,7 @@ use tonic::transport::Server;
 use super::ask::{ASK_INTERVAL, Asker, REFUSED_PAUSE, WaitLog, in_words};
 use super::identity_renewal::renew_front;
 use super::node::make_data_dir;
-use super::{AppError, bootstrap};
+use super::{AppError, bootstrap, older_members};
 
 /// Time limit for closing the HTTP and administration sockets.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,6 +80,8 @@ pub async fn run_front(
     let hangup = signal(SignalKind::hangup()).map_err(AppError::Signal)?;
     make_data_dir(&config.front.data_dir)?;
     let data_dir = config.front.data_dir.clone();
+    // Before the takeover, so that a running front goes on.
+    check_versions(&config).await?;
     let mut inherited = if takeover { take_over(&data_dir).await? } else { Inherited::default() };
     let predecessor = inherited.take_predecessor();
     let http_address = config.front.http.to_string();
@@ -172,6 +174,19 @@ pub async fn run_front(
     }
     tracing::info!("stopped");
     result
+}
+
+/// Fails if the nodes that this front knows are too old.
+async fn check_versions(config: &FrontConfig) -> Result<(), AppError> {
+    let dir = config.front.data_dir.clone();
+    let Some(identity) = run_blocking(move || Identity::load(&dir)).await? else { return Ok(()) };
+    let mut nodes = known_nodes(&config.front.data_dir).await;
+    if nodes.is_empty() {
+        nodes = identity.endpoints.iter().map(|address| (address.clone(), address.clone())).collect();
+    }
+    let dialer = Dialer::new(&identity)?;
+    let channels = nodes.into_iter().map(|(name, address)| (name, dialer.channel(&address, "")));
+    Ok(older_members::check(channels).await?)
 }
 
 fn pages(front: &Arc<Front>, metrics: PrometheusHandle) -> Pages {

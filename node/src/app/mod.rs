@@ -12,6 +12,7 @@ mod identity_renewal;
 mod large_clients;
 mod leave;
 mod node;
+mod older_members;
 mod pressure;
 mod recover;
 mod refresh_tokens;
@@ -76,6 +77,9 @@ pub enum AppError {
         /// Its cluster address.
         address: String,
     },
+    /// Running members are older than the previous release.
+    #[error(transparent)]
+    OlderMembers(#[from] older_members::OlderMembers),
     /// The first log entry was not committed.
     #[error("cluster init: {0}")]
     Init(String),

@@ -9,6 +9,7 @@ use futures_util::future::{join_all, select_ok};
 use posthouse_admin::carried;
 use posthouse_core::pki::{Identity, JoinTokenText};
 use posthouse_core::tls::{Dialer, join_channel};
+use posthouse_policy::release;
 use posthouse_proto::v1::{self, new_machine_client::NewMachineClient};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::hosts;
@@ -19,7 +20,6 @@ use tonic::{Code, Status};
 use super::checks::{firewall_rules, listed};
 use super::error::{Obstacle, Result, SetupError};
 use super::machine::Machine;
-use super::terminal::print;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -84,15 +84,7 @@ async fn check_link(token: &JoinTokenText, node: &v1::SurveyedNode, machine: &Ma
     let ports = machine.node_sockets().iter().map(SocketAddr::port).map(u32::from).collect();
     let request = v1::SurveyRequest { address: machine.address.to_string(), ports, ..Default::default() };
     let asked_ms = now_ms();
-    let reply = match ask(token, &node.address, request).await {
-        Err(status) if status.code() == Code::Unimplemented => {
-            print(format!(
-                "warning  not checked: the clock of {name}, and its connections to this machine. It is older than 0.5.0"
-            ));
-            None
-        }
-        answer => found.note(answer.map_err(|status| explain(&node.address, status))),
-    };
+    let reply = found.note(ask(token, &node.address, request).await.map_err(|status| explain(&node.address, status)));
     let Some(reply) = reply else { return found.into_result() };
     if !reply.closed_ports.is_empty() {
         let what = format!("{name} cannot connect to port {} of this machine", listed(&reply.closed_ports));
@@ -155,8 +147,8 @@ fn explain(endpoint: &str, status: Status) -> SetupError {
         Some(error) => Obstacle::new(format!("{endpoint} is no member of the token's cluster"), error, NEW_LINE),
         None if status.code() == Code::Unimplemented => Obstacle::new(
             format!("{endpoint} cannot admit this machine"),
-            "it runs a version before 0.5.0",
-            "upgrade the cluster first: docs/upgrading.md",
+            format!("its version is too old: {}", release::rule()),
+            "upgrade the cluster first: see \"From an older version\" in docs/upgrading.md",
         ),
         None => Obstacle::new(
             format!("this machine cannot connect to {endpoint}"),

@@ -5,6 +5,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+
 use crate::cluster::repository;
 
 /// Status codes of gRPC.
@@ -16,6 +19,17 @@ pub const FAILED_PRECONDITION: &str = "9";
 /// Calls each of these methods (`Admin/ListNodes`) with this request, and returns the gRPC status of each. `identity`
 /// is the directory with the client's certificate and key.
 pub fn call(address: SocketAddr, identity: &Path, methods: &[String], request: &[u8]) -> Vec<String> {
+    call_with_header(address, identity, methods, request, &[])
+}
+
+/// As [`call`], with the `CallHeader` that a member sends, unless `header` is empty.
+pub fn call_with_header(
+    address: SocketAddr,
+    identity: &Path,
+    methods: &[String],
+    request: &[u8],
+    header: &[u8],
+) -> Vec<String> {
     let file = tempfile::NamedTempFile::new().unwrap();
     // A byte for "not compressed", and the length.
     let length = u32::try_from(request.len()).unwrap().to_be_bytes();
@@ -23,6 +37,9 @@ pub fn call(address: SocketAddr, identity: &Path, methods: &[String], request: &
     let mut command = Command::new("curl");
     command.args(["-sS", "-k", "-D", "-", "--http2", "--max-time", "20"]);
     command.args(["-H", "content-type: application/grpc", "-H", "te: trailers"]);
+    if !header.is_empty() {
+        command.args(["-H", &format!("posthouse-call-bin: {}", STANDARD_NO_PAD.encode(header))]);
+    }
     command.arg("--cert").arg(identity.join("identity.crt")).arg("--key").arg(identity.join("identity.key"));
     command.arg("--data-binary").arg(format!("@{}", file.path().display()));
     for method in methods {

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use posthouse_core::pki::{Authority, IdentityRole, chain_public_key, sha256_hex};
 use posthouse_core::rpc::{host_of, peer};
+use posthouse_policy::release;
 use posthouse_policy::state::{
     Change, Command, Feature, FrontSigningKey, JoinRole, MachineKind, MemberService, Outcome, SecretName, apply,
 };
@@ -65,6 +66,13 @@ pub(super) async fn admit(
     from: &str,
 ) -> Result<v1::JoinReply, Status> {
     machine_name(&request.name)?;
+    if release::is_too_old(&request.version) {
+        return Err(reject(
+            "PH-JOIN-009",
+            "this machine runs an older version than the cluster needs",
+            release::rule(),
+        ));
+    }
     let role = context.view().state.join_tokens.get(&request.token_id).map(|found| found.value.role);
     let joined = match (&pass, role) {
         (Pass::Secret(MachineKind::Front), _) | (Pass::Token(_), Some(JoinRole::Front)) => {

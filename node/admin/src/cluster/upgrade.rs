@@ -1,6 +1,7 @@
 //! The end of a rolling upgrade: enables what all members support.
 
 use posthouse_policy::advice::{Warning, WarningKind, command};
+use posthouse_policy::release;
 use posthouse_policy::state::{Administrator, AdministratorRole, Change, Feature, LEVEL, features_after};
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1;
@@ -14,6 +15,12 @@ use crate::write::write;
 
 /// The warning of `status` while an upgrade is not finished.
 pub(crate) fn warning(level: u32, members: &[v1::Member]) -> Option<Warning> {
+    let too_old = members.iter().filter(|member| !member.reachable && release::is_too_old(&member.version));
+    let too_old: Vec<&str> = too_old.map(|member| member.name.as_str()).collect();
+    if !too_old.is_empty() {
+        let summary = format!("{} cannot take part without an upgrade", too_old.join(", "));
+        return Some(Warning::new(WarningKind::Upgrade, summary).because(release::rule()));
+    }
     let newest = members.iter().map(|member| member.level).max().filter(|newest| *newest > level)?;
     let older: Vec<&str> =
         members.iter().filter(|member| member.level < newest).map(|member| member.name.as_str()).collect();

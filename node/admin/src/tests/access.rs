@@ -118,7 +118,7 @@ fn join_request(name: &str, secret: &str) -> v1::JoinRequest {
 
 /// Calls every service of the port: read and write as administrator, join with a valid and a wrong token, report as a
 /// front, fetch the data key, and exchange counts.
-async fn answers(channel: Channel, name: &str) -> [Answer; 7] {
+async fn answers(member: &Member, channel: Channel, name: &str) -> [Answer; 7] {
     let domain = v1::Domain { name: format!("{name}.example"), ..v1::Domain::default() };
     let written = v1::PutDomainRequest { domain: Some(domain), create: true, options: None };
     let admin = AdminClient::new(channel.clone());
@@ -130,17 +130,18 @@ async fn answers(channel: Channel, name: &str) -> [Answer; 7] {
         answer(join.join(join_request(name, "guess")).await),
         answer(FrontLinkClient::new(channel.clone()).report(v1::FrontReport::default()).await),
         answer(PeerClient::new(channel.clone()).data_key(v1::DataKeyRequest {}).await),
-        for_members(channel).await,
+        for_members(member, channel).await,
     ]
 }
 
 /// The answer of the services that admit the same callers.
-async fn for_members(channel: Channel) -> Answer {
+async fn for_members(member: &Member, channel: Channel) -> Answer {
+    let with_header = member.context.raft.calls().channel(channel.clone(), None);
     let pulled =
-        answer(v1::journals_client::JournalsClient::new(channel.clone()).pull(v1::PullRequest::default()).await);
-    let mut new_machine = v1::new_machine_client::NewMachineClient::new(channel.clone());
+        answer(v1::journals_client::JournalsClient::new(with_header.clone()).pull(v1::PullRequest::default()).await);
+    let mut new_machine = v1::new_machine_client::NewMachineClient::new(channel);
     assert_eq!(answer(new_machine.join_secrets(v1::JoinSecretsRequest {}).await), pulled);
-    assert_eq!(answer(CountsClient::new(channel).tell(v1::CountsReport::default()).await), pulled);
+    assert_eq!(answer(CountsClient::new(with_header).tell(v1::CountsReport::default()).await), pulled);
     pulled
 }
 
@@ -442,7 +443,7 @@ async fn a_certificate_opens_what_its_role_needs_and_nothing_else() {
 
     // A token is enough to join. This joins the front `f1`, whose certificate is tested below.
     let only_joins = [Denied, Denied, Done, Denied, Denied, Denied, Denied];
-    assert_eq!(answers(member.channel_of_nobody(), "f1").await, only_joins, "nobody");
+    assert_eq!(answers(&member, member.channel_of_nobody(), "f1").await, only_joins, "nobody");
     let front = ours.issue_identity(IdentityRole::Front, "f1", now).unwrap();
     let key = chain_public_key(&front.chain_pem);
     member.change(Change::PutIdentityKey { holder: KeyHolder::Front("f1".to_owned()), key }).await;
@@ -463,7 +464,7 @@ async fn a_certificate_opens_what_its_role_needs_and_nothing_else() {
         ("expired-admin", admin_of(ours, now - time::Duration::days(4000)), [Closed; 7]),
         ("smtp-server", member.channel(smtp_server), [Closed; 7]),
     ] {
-        assert_eq!(answers(channel, who).await, expected, "{who}");
+        assert_eq!(answers(&member, channel, who).await, expected, "{who}");
     }
     member.stop().await;
 }

@@ -2,9 +2,11 @@
 //! cluster and both members. An address and a name outlive a member, so only its id says who is meant. The header also
 //! carries the marks by which a member notices that its disk has gone back in time (`marks.rs`).
 //!
-//! A call without a header comes from a version before 0.5.0, and only its certificate is checked.
+//! A node needs no header to ask for the status or the data key, as it does before it runs a member. Any other call or
+//! answer without a header comes from a member that is too old (`too_old.rs`).
 
 mod marks;
+mod too_old;
 mod transport;
 
 use std::sync::Arc;
@@ -17,6 +19,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 pub use marks::{MarkKeeper, Marks};
+pub use too_old::MemberRelease;
 pub use transport::{Admitting, MemberChannel};
 
 use crate::pki::{PeerIdentity, PeerInfo};
@@ -34,6 +37,7 @@ struct Inner {
     node_id: u64,
     views: watch::Receiver<Arc<StateView>>,
     marks: MarkKeeper,
+    too_old: too_old::TooOld,
 }
 
 impl MemberCalls {
@@ -43,7 +47,7 @@ impl MemberCalls {
         views: watch::Receiver<Arc<StateView>>,
         marks: MarkKeeper,
     ) -> Self {
-        Self(Arc::new(Inner { cluster_id, node_id, views, marks }))
+        Self(Arc::new(Inner { cluster_id, node_id, views, marks, too_old: Default::default() }))
     }
 
     #[must_use]
@@ -127,12 +131,14 @@ impl MemberCalls {
         if call.to.is_some_and(|to| to != self.0.node_id) {
             return Err(Status::unavailable("another member has this address"));
         }
+        self.0.too_old.remove(call.from);
         self.compare_marks(call)
     }
 
     /// Decides whether the answer to a call counts.
     fn accept(&self, to: Option<u64>, answer: &CallHeader) -> Result<(), Status> {
         debug_assert!(to.is_none_or(|to| to == answer.from), "no answer comes from another id");
+        self.0.too_old.remove(answer.from);
         self.compare_marks(answer)?;
         if let Some(own) = answer.own {
             self.marks().note(answer.from, own);

@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use futures_util::future::BoxFuture;
+use posthouse_policy::release;
 use posthouse_proto::v1::CallHeader;
 use prost::Message;
 use tonic::body::Body;
@@ -14,10 +15,14 @@ use tonic::server::NamedService;
 use tonic::transport::Channel;
 use tower::Service;
 
-use super::MemberCalls;
+use super::{MemberCalls, too_old};
 use crate::pki::{PeerIdentity, PeerInfo};
 
 const HEADER: &str = "posthouse-call-bin";
+/// Among the first fields of an answer only if the call has failed.
+const GRPC_STATUS: &str = "grpc-status";
+const MEMBER_STATUS: &str = "/posthouse.v1.Peer/MemberStatus";
+const DATA_KEY: &str = "/posthouse.v1.Peer/DataKey";
 
 /// A channel whose calls name their receiver.
 #[derive(Clone, Debug)]
@@ -46,6 +51,10 @@ impl Service<Request<Body>> for MemberChannel {
         if let Err(refusal) = self.calls.check_stores() {
             return Box::pin(std::future::ready(Err(refusal.into())));
         }
+        // The status shows when the member has been upgraded.
+        if self.to.is_some_and(|to| self.calls.0.too_old.contains(to)) && request.uri().path() != MEMBER_STATUS {
+            return Box::pin(std::future::ready(Err(too_old::refusal().into())));
+        }
         write(request.headers_mut(), &self.calls.header(self.to));
         let answer = self.channel.call(request);
         let (calls, to) = (self.calls.clone(), self.to);
@@ -53,6 +62,11 @@ impl Service<Request<Body>> for MemberChannel {
             let answer = answer.await?;
             if let Some(header) = read(answer.headers()) {
                 calls.accept(to, &header)?;
+            } else if !answer.headers().contains_key(GRPC_STATUS) {
+                if let Some(to) = to {
+                    calls.0.too_old.insert(to);
+                }
+                return Err(too_old::refusal().into());
             }
             Ok(answer)
         })
@@ -97,7 +111,18 @@ where
         if let Err(refusal) = admitted {
             return Box::pin(std::future::ready(Ok(refusal.into_http())));
         }
-        let Some(header) = header else { return Box::pin(self.service.call(request)) };
+        let Some(header) = header else {
+            let is_too_old = is_node && ![MEMBER_STATUS, DATA_KEY].contains(&request.uri().path());
+            let answer = if is_too_old { None } else { Some(self.service.call(request)) };
+            return Box::pin(async move {
+                let mut answer = match answer {
+                    Some(answer) => answer.await?,
+                    None => too_old::refusal().into_http(),
+                };
+                answer.headers_mut().insert(too_old::VERSION_KEY, HeaderValue::from_static(release::VERSION));
+                Ok(answer)
+            });
+        };
 
         let answer = self.service.call(request);
         let calls = self.calls.clone();

@@ -364,9 +364,9 @@ fn strangers_and_other_clusters_are_refused() {
     let n1 = first(dir.path(), LogLimits::default());
     let command = put_domain("x.example").encode();
     let call = |name: &'static str, cluster: &'static str, command: Vec<u8>| {
-        let address = n1.address.to_string();
+        let (address, calls) = (n1.address.to_string(), n1.handle.calls().clone());
         block_on(async move {
-            let mut client = PeerClient::new(PlainDialer::new(name).channel(&address, "n1"));
+            let mut client = PeerClient::new(calls.channel(PlainDialer::new(name).channel(&address, "n1"), None));
             client.propose(pb::ProposeRequest { command, cluster_id: cluster.to_owned(), term: None }).await
         })
     };
@@ -377,7 +377,8 @@ fn strangers_and_other_clusters_are_refused() {
 
     let address = n1.address.to_string();
     block_on(async {
-        let mut stranger = PeerClient::new(PlainDialer::new("n7").channel(&address, "n1"));
+        let mut stranger =
+            PeerClient::new(n1.handle.calls().channel(PlainDialer::new("n7").channel(&address, "n1"), None));
         assert_eq!(stranger.data_key(pb::DataKeyRequest {}).await.unwrap_err().code(), Code::PermissionDenied);
         let vote = pb::VoteRequest { from: 1, cluster_id: CLUSTER.to_owned(), ..pb::VoteRequest::default() };
         assert_eq!(stranger.vote(vote).await.unwrap_err().code(), Code::PermissionDenied);
@@ -422,8 +423,9 @@ fn a_received_damaged_snapshot_is_refused() {
     };
     let parts = [Part::Header(header), Part::Chunk(b"PHSN\x01 and then nothing of sense".to_vec())];
     let parts = tokio_stream::iter(parts.map(|part| pb::SnapshotPart { part: Some(part) }));
+    let calls = n1.handle.calls().clone();
     let refused = block_on(async move {
-        let mut client = PeerClient::new(PlainDialer::new("n2").channel(&address, "n1"));
+        let mut client = PeerClient::new(calls.channel(PlainDialer::new("n2").channel(&address, "n1"), None));
         client.install_snapshot(parts).await.unwrap_err()
     });
     assert_eq!(refused.code(), Code::DataLoss);

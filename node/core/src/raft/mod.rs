@@ -40,3 +40,4 @@ pub use propose::{Announcement, COMMAND_BYTES_MAX, Committed, PROPOSE_DEADLINE, 
 pub use storage::rebuild::{LogPosition, Salvaged, decode_backup, salvage, with_new_lineage, write_rebuilt};
 pub use storage::snapshot_file::SnapshotFileError;
 pub use storage::store::StoreError;
+pub use storage::stored_members::stored_members;

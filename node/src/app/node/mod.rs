@@ -41,7 +41,7 @@ use tonic::Status;
 use tonic::transport::Server;
 
 use super::pressure::PressureWatch;
-use super::{AppError, bootstrap, leave, restoring};
+use super::{AppError, bootstrap, leave, older_members, restoring};
 
 /// How long fronts need to notice that a node is stopping or lacks a resource.
 pub(super) const FRONTS_NOTICE: Duration = Duration::from_millis(300);
@@ -120,6 +120,7 @@ struct Running {
 /// When it cannot start.
 pub async fn run_node(config: NodeConfig, metrics: PrometheusHandle, scope: Scope) -> Result<(), AppError> {
     make_data_dir(&config.node.data_dir)?;
+    older_members::check_for_node(&config.node.data_dir).await?;
     let mut original = None;
     loop {
         match run_once(config.clone(), metrics.clone(), original.take(), scope.child()).await? {

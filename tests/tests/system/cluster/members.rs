@@ -171,15 +171,17 @@ fn peer_calls(id: u64, cluster_id: &str) -> [(&'static str, Vec<u8>, &'static st
 fn every_call_is_refused(cluster: &TestCluster, removed: usize, status: &Value) {
     let members: Vec<usize> = (0..3).filter(|index| *index != removed).collect();
     let address = cluster.nodes[members[0]].rpc;
-    let call = |identity: &Path, method: &str, request: &[u8]| {
-        grpc::call(address, identity, &[method.to_owned()], request).remove(0)
-    };
     let [gone, member] = [removed, members[1]].map(|index| cluster.nodes[index].dir.join("data"));
     let identity: Value = serde_json::from_slice(&std::fs::read(gone.join("identity.json")).unwrap()).unwrap();
     let listed = status["members"].as_array().unwrap();
     let own = listed.iter().find(|one| one["name"] == cluster.nodes[members[1]].name.as_str()).unwrap();
     let [gone_id, member_id] = [&identity["node_id"], &own["id"]].map(|id| id.as_u64().unwrap());
     let cluster_id = status["cluster_id"].as_str().unwrap();
+    let call = |identity: &Path, method: &str, request: &[u8]| {
+        let from = if identity == gone { gone_id } else { member_id };
+        let header = [bytes(1, cluster_id.as_bytes()), number(3, from)].concat();
+        grpc::call_with_header(address, identity, &[method.to_owned()], request, &header).remove(0)
+    };
 
     let calls = peer_calls(member_id, cluster_id);
     let known: BTreeSet<_> = calls.iter().map(|(method, ..)| (*method).to_owned()).collect();

@@ -7,6 +7,7 @@ mod host_names;
 mod lost_raft_data;
 mod members;
 mod moved_members;
+mod older_members;
 mod persistence;
 mod planned_work;
 mod procedures;

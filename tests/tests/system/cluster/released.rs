@@ -211,14 +211,14 @@ impl Released {
         self.run(name, &["sink", "--listen", address, "--maildir", &self.path(maildir)])
     }
 
-    fn start(&mut self, names: &[&str]) {
+    pub(super) fn start(&mut self, names: &[&str]) {
         for name in names {
             let node = self.run(name, &["node", "--config", &self.path(&format!("{name}/node.toml"))]);
             self.nodes.push(node);
         }
     }
 
-    fn stop(&mut self) {
+    pub(super) fn stop(&mut self) {
         for mut node in self.nodes.drain(..) {
             assert_eq!(node.terminate(), Some(0), "{}", node.name);
         }
@@ -484,7 +484,7 @@ impl Released {
 const STOPPED: [(&str, &str); 3] =
     [("0.3.0", "2026-12-29T18:03:00Z"), ("0.4.0", "2027-01-01T21:35:00Z"), ("0.5.0", "2027-01-05T16:00:30Z")];
 
-const FRONT: SocketAddr = local(22_525);
+pub(super) const FRONT: SocketAddr = local(22_525);
 /// Port 587 of `n1`.
 const SUBMISSION: SocketAddr = local(23_587);
 /// Where the default route leads.

@@ -7,3 +7,4 @@ pub(super) mod state_machine;
 pub(super) mod store;
 #[cfg(test)]
 mod store_tests;
+pub(super) mod stored_members;

@@ -47,7 +47,7 @@ struct Machine {
     pending: PendingProposals,
 }
 
-fn object_key(key: &[u8]) -> Vec<u8> {
+pub(super) fn object_key(key: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(key.len() + 1);
     bytes.push(OBJECT);
     bytes.extend(key);
