@@ -224,8 +224,8 @@ prepare_as_root() {
     export POSTHOUSE_MACHINE
 
     build
-    step "older releases"
-    tests/previous_release.sh "$1" >/dev/null
+    step "the previous release"
+    tests/previous_release.sh >/dev/null
 }
 
 extended() {

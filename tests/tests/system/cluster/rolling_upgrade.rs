@@ -1,11 +1,11 @@
-//! A cluster of a released version is upgraded node by node, goes back, and is upgraded again, while devices that
+//! A cluster of the previous release is upgraded node by node, goes back, and is upgraded again, while devices that
 //! never retry send messages and an administrator makes changes. No device is refused, no message is lost, and after
 //! each step all members have the same state: a field that older members ignore shows as a difference. Each version
-//! also accepts messages that wait through all later steps. Back at 0.3.0 or later, that version delivers and
+//! also accepts messages that wait through all later steps. Back at the previous release, that version delivers and
 //! traces messages that this version accepted. Each version runs with its own defaults.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
@@ -15,9 +15,9 @@ use posthouse_tests::clients::never_retry::{OnDrop, Tally};
 use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::strikes::in_rotation;
+use posthouse_tests::released::previous_program;
 use posthouse_tests::stalls::{ran_since, undisturbed};
-use posthouse_tests::tools::cache;
-use posthouse_tests::{Device, Outcome, Proc, TestCluster, binary, free_port, needs, until};
+use posthouse_tests::{Ctl, Proc, TestCluster, binary, free_port, needs, until};
 use serde_json::{Value, json};
 
 use super::failover::term;
@@ -31,109 +31,41 @@ const BACK: &str = "back.example";
 const SCANNER: &str = "127.0.31.254";
 
 #[test]
-#[ignore = "full: CI has the data of 0.1.0; the upgrade from 0.4.0"]
-fn upgrade_from_0_1_0_fails_no_device() {
-    let old = released_program("0.1.0");
-    needs!(old);
-    upgrade_under_load(&old, 1);
-}
-
-#[test]
-#[ignore = "full: CI has copies_of_0_2_0_are_taken_over; the upgrade from 0.4.0"]
-fn upgrade_from_0_2_0_fails_no_device() {
-    let old = released_program("0.2.0");
-    needs!(old);
-    upgrade_under_load(&old, 2);
-}
-
-#[test]
-#[ignore = "full: CI has the data of 0.3.0; the upgrade from 0.4.0"]
-fn upgrade_from_0_3_0_fails_no_device() {
-    let old = released_program("0.3.0");
-    needs!(old);
-    upgrade_under_load(&old, 3);
-}
-
-/// With `POSTHOUSE_TEST_FULL=1`: 30 devices instead of 10, and no refusal instead of up to 2 %.
-#[test]
-#[ignore = "extended: needs an older release"]
-fn upgrade_from_0_4_0_fails_no_device() {
-    let old = released_program("0.4.0");
-    needs!(old);
-    upgrade_under_load(&old, 4);
-}
-
-#[test]
-#[ignore = "extended: needs an older release"]
+#[ignore = "extended: needs three nodes"]
 fn the_heartbeat_suits_members_with_short_times() {
-    const TIMES: &str = "# Raft times\n";
     // Longer than any wait of a member with the short times.
     const LONG: &str = "heartbeat = \"500ms\"\n";
-    const OLD_EXAMPLE: &str =
-        "heartbeat = \"50ms\"\nelection_timeout_min = \"100ms\"\nelection_timeout_max = \"150ms\"\n";
-    let old = released_program("0.4.0");
-    needs!(old);
-    // Formed by 0.4.0, so that the feature level lets a member go back to that version.
-    let mut cluster = TestCluster::start_on(&Stage { program: Some(&old), cluster_lines: TIMES, ..Stage::loopback() });
+    const SHORT: &str = "heartbeat = \"50ms\"\nelection_timeout_min = \"100ms\"\nelection_timeout_max = \"150ms\"\n";
+    let mut cluster = TestCluster::start_on(&Stage { cluster_lines: LONG, ..Stage::loopback() });
     cluster.wait_healthy();
-    let files: Vec<PathBuf> = cluster.nodes.iter().map(|node| node.dir.join("node.toml")).collect();
-    let texts: Vec<String> = files.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
-    let set_times =
-        |index: usize, times: &str| std::fs::write(&files[index], texts[index].replace(TIMES, times)).unwrap();
-    for index in 0..3 {
-        set_times(index, LONG);
-        restart(&mut cluster, index, &binary("posthouse"));
-    }
     let index = (cluster.leader() + 1) % 3;
-
-    for (program, times) in [(old, ""), (binary("posthouse"), OLD_EXAMPLE)] {
-        set_times(index, times);
-        restart(&mut cluster, index, &program);
-        undisturbed(|| {
-            let before = term(cluster.nodes[index].http);
-            let keeps_leader = (0..40).all(|_| {
-                std::thread::sleep(Duration::from_millis(50));
-                cluster.node_page(index, "/readyz?verbose").1.contains("[+]leader ok")
-            });
-            let is_calm = keeps_leader && term(cluster.nodes[index].http) == before && cluster.leader() != index;
-            is_calm.then_some(()).ok_or_else(|| format!("{} misses its leader", program.display()))
+    let file = cluster.nodes[index].dir.join("node.toml");
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace(LONG, SHORT)).unwrap();
+    restart(&mut cluster, index, &binary("posthouse"));
+    undisturbed(|| {
+        let before = term(cluster.nodes[index].http);
+        let keeps_leader = (0..40).all(|_| {
+            std::thread::sleep(Duration::from_millis(50));
+            cluster.node_page(index, "/readyz?verbose").1.contains("[+]leader ok")
         });
-    }
+        let is_calm = keeps_leader && term(cluster.nodes[index].http) == before && cluster.leader() != index;
+        is_calm.then_some(()).ok_or_else(|| "the member misses its leader".to_owned())
+    });
 
     cluster.ctl.until_it_says("status", &format!("the node file of n{} shortens the Raft times", index + 1));
     let mut check = std::process::Command::new(binary("posthouse"));
-    let checked = check.args(["check-config", "--config"]).arg(&files[index]).output().unwrap();
+    let checked = check.args(["check-config", "--config"]).arg(&file).output().unwrap();
     let warning = String::from_utf8_lossy(&checked.stderr);
     assert!(checked.status.success() && warning.contains("remove heartbeat"), "{warning}");
 }
 
-/// Until `cluster upgrade finish`, the guarantees of 0.2.0 hold.
+/// With `POSTHOUSE_TEST_FULL=1`: 30 devices instead of 10, and no refusal instead of up to 2 %.
 #[test]
-#[ignore = "full: CI has copies_of_0_2_0_are_taken_over"]
-fn nodes_of_0_2_0_and_of_this_version_take_each_other_over() {
-    let (old, new) = (released_program("0.2.0"), binary("posthouse"));
+#[ignore = "extended: needs the previous release"]
+fn a_rolling_upgrade_and_back_fails_no_device() {
+    let (old, new) = (previous_program(), binary("posthouse"));
     needs!(old);
-    let mut cluster = TestCluster::start_on(&Stage { program: Some(&old), ..Stage::loopback() });
-    cluster.wait_healthy();
-    cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
-    // A node that runs another version than both others has its copies on that version.
-    restart(&mut cluster, 0, &new);
-    copies_are_taken_over(&mut cluster, 0);
-    restart(&mut cluster, 1, &new);
-    copies_are_taken_over(&mut cluster, 2);
-    until(START, "no node keeps a copy of what was delivered", || {
-        (0..3).all(|index| cluster.node_page(index, "/metrics").1.contains("posthouse_shadow_copies 0")).then_some(())
-    });
-}
-
-/// Where `tests/previous_release.sh` puts the program of a release.
-pub(crate) fn released_program(version: &str) -> PathBuf {
-    cache().join("posthouse-previous").join(version).join("posthouse")
-}
-
-/// Starts a cluster with the program `old`, which has the feature level `level`, and upgrades it.
-fn upgrade_under_load(old: &Path, level: u32) {
-    let new = binary("posthouse");
+    let old = old.as_path();
     let stage = Stage { program: Some(old), ..Stage::loopback() };
     let mut cluster = TestCluster::start_on(&stage);
     cluster.wait_healthy();
@@ -158,61 +90,38 @@ fn upgrade_under_load(old: &Path, level: u32) {
             let lines = if matches!(restarts, 3 | 4) { 140_000 } else { 1 };
             waiting.push(send_waiting(cluster, index, WAITS, restarts, lines));
             restart(cluster, index, program);
-            change_everything(cluster, index, restarts, level);
-            if level >= 2 {
-                until(START, "every message has two copies", || has_all_copies(cluster).then_some(()));
-            }
+            change_everything(cluster, index, restarts);
+            until(START, "every message has two copies", || has_all_copies(cluster).then_some(()));
             let (name, took) = (&cluster.nodes[index].name, at.elapsed().as_millis());
             println!("{name} runs {} after {took} ms", program.display());
         };
         let leader = cluster.leader();
         // The leader last, as docs/upgrading.md has it.
         let order = [(leader + 1) % 3, (leader + 2) % 3, leader];
-        if level < 4 {
-            cluster.ctl.until_it_says("node ok-to-stop n1", "ask an upgraded node");
-        }
+        let level = |cluster: &TestCluster| cluster.ctl.json(&["cluster", "status"])["level"].as_u64().unwrap();
+        let old_level = level(&cluster);
         change_program(&mut cluster, order[0], &new);
-        if level < 2 {
-            let upgraded = cluster.nodes[order[0]].rpc.to_string();
-            let label = ["node", "set", "n1", "--label", "site=north", "--endpoint", &upgraded];
-            let (code, said) = cluster.ctl.fails(&label);
-            assert!(code != 0 && said.contains("cluster upgrade finish"), "a new change too early: {code}: {said}");
-        }
-        if level < 3 {
-            // Otherwise this change would need a server.
-            let directory = "directory add a --server ldaps://localhost:1 --user a --offline-for 1h --password-file";
-            let directory = format!("{directory} {}", cluster.path().join("url").display());
-            for change in changes_of_level_3(&cluster, 0).lines().chain([directory.as_str()]) {
-                let (code, said) = cluster.ctl.line(&format!("{change} --endpoint {}", cluster.nodes[order[0]].rpc));
-                assert!(code != 0 && said.contains("cluster upgrade finish"), "{change} too early: {code}: {said}");
-            }
-        }
+        assert_ne!(cluster.own_ctl(order[0]).line("cluster upgrade finish").0, 0, "beside the previous release");
         order[1..].iter().for_each(|index| change_program(&mut cluster, *index, &new));
-        let back = if is_full() || level >= 2 { &order[..] } else { &order[..1] };
-        if level >= 3 {
-            for_old.extend((0..3).map(|index| send_waiting(&cluster, index, BACK, index, 1)));
-        }
-        change_program(&mut cluster, back[0], old);
-        if level == 4 {
-            assert_found_by_words(&cluster, back[1], for_old.len());
-            // The older node would ignore the flag, and report a success.
-            cluster.own_ctl(back[0]).says("user disable admin --cascade --yes", 2, &["does not know --cascade"]);
-        }
-        back[1..].iter().for_each(|index| change_program(&mut cluster, *index, old));
-        if level >= 3 {
-            deliver_waiting(&cluster, BACK, &for_old);
-            assert_traced(&cluster, BACK, &for_old);
-        }
-        back.iter().for_each(|index| change_program(&mut cluster, *index, &new));
 
+        for_old.extend((0..3).map(|index| send_waiting(&cluster, index, BACK, index, 1)));
+        change_program(&mut cluster, order[0], old);
+        assert_found_by_words(&cluster, order[1], for_old.len());
+        order[1..].iter().for_each(|index| change_program(&mut cluster, *index, old));
+        deliver_waiting(&cluster, BACK, &for_old);
+        assert_traced(&cluster, BACK, &for_old);
+        order.iter().for_each(|index| change_program(&mut cluster, *index, &new));
+
+        assert_eq!(level(&cluster), old_level);
         cluster.ctl.until_it_says("node upgrade-check", "posthousectl cluster upgrade finish");
         cluster.ctl.ok(&["cluster", "upgrade", "finish"]);
+        assert_eq!(level(&cluster), old_level + 1);
         let status = cluster.ctl.line("status").1;
         assert!(!status.contains("gone back") && !status.contains("may be lost"), "after a downgrade: {status}");
         cluster.ctl.ok(&["node", "set", "n1", "--label", "site=north"]);
         until(SOON, "all members have the same state", || cluster.agrees().then_some(()));
         upgrade_front(&mut cluster, &new);
-        change_everything(&cluster, leader, restarts + 1, 3);
+        change_everything(&cluster, leader, restarts + 1);
     });
     let took = ran_since(began);
     let (ledger, failed) = (tally.ledger.into_inner().unwrap(), tally.failed.into_inner().unwrap());
@@ -225,11 +134,9 @@ fn upgrade_under_load(old: &Path, level: u32) {
     let allowed = if is_full() { 0 } else { tried / 50 };
     assert!(failed.len() <= allowed, "{} of {tried} messages were not accepted", failed.len());
     deliver_waiting(&cluster, WAITS, &waiting);
-    if level >= 3 {
-        assert_traced(&cluster, WAITS, &waiting);
-        assert_traced(&cluster, BACK, &for_old);
-        assert_counted(&cluster, waiting.len() + for_old.len());
-    }
+    assert_traced(&cluster, WAITS, &waiting);
+    assert_traced(&cluster, BACK, &for_old);
+    assert_counted(&cluster, waiting.len() + for_old.len());
     let twice = ledger.settle(&cluster, Duration::from_secs(60));
     println!(
         "UPGRADE {restarts} restarts with another version; messages {tried}, refused {}, lost 0, twice {twice}; the slowest \
@@ -319,40 +226,8 @@ fn has_all_copies(cluster: &TestCluster) -> bool {
     copied.count() == cluster.nodes.len()
 }
 
-/// Kills a node while a message waits in its queue. Another node delivers the copy, and the first does not deliver the
-/// message again when it is back.
-fn copies_are_taken_over(cluster: &mut TestCluster, index: usize) {
-    let domain = format!("waits{index}.example");
-    let closed = format!("127.0.0.1:{}", free_port());
-    cluster.ctl.ok(&["route", "add", &domain, "--to", &closed]);
-    until(START, "every node has the route and a shadow", || {
-        (cluster.agrees() && has_all_copies(cluster)).then_some(())
-    });
-    let id = format!("copied-{index}");
-    let outcome = Device::new("127.0.31.7", cluster.nodes[index].smtp).send(&id, &format!("x@{domain}"));
-    assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
-    cluster.kill_node(index);
-
-    let header = format!("<{id}@device.example>");
-    let count = |cluster: &TestCluster| cluster.deliveries().iter().filter(|text| text.contains(&header)).count();
-    let route = ["route", "set", &domain, "--to", &cluster.sink_addr.to_string(), "--no-wait"];
-    until(START, "the route leads to the sink", || cluster.ctl.run(&route).status.success().then_some(()));
-    until(START, "another node delivers the message", || {
-        cluster.ctl.run(&["queue", "retry", "--domain", &domain]);
-        (count(cluster) > 0).then_some(())
-    });
-    cluster.restart_node(index);
-    cluster.wait_healthy();
-    until(START, "the message has left all queues", || {
-        cluster.ctl.run(&["queue", "retry", "--domain", &domain]);
-        let summary = cluster.ctl.try_json(&["queue", "summary", "--domain", &domain])?;
-        (summary["messages"] == 0 && summary["unreachable"] == json!([]) && cluster.has_no_takeover()).then_some(())
-    });
-    assert_eq!(count(cluster), 1, "deliveries of {id}");
-}
-
 /// Stops a node as a service manager does, and starts it with this program.
-pub(crate) fn restart(cluster: &mut TestCluster, index: usize, program: &Path) {
+fn restart(cluster: &mut TestCluster, index: usize, program: &Path) {
     program.clone_into(&mut cluster.nodes[index].program);
     assert_eq!(cluster.procs[index].take().unwrap().terminate(), Some(0));
     cluster.restart_node(index);
@@ -360,60 +235,60 @@ pub(crate) fn restart(cluster: &mut TestCluster, index: usize, program: &Path) {
     in_rotation(cluster, index);
 }
 
-/// Makes one change of each kind that the feature level allows through this node, and waits until all members have the
-/// same state.
-fn change_everything(cluster: &TestCluster, index: usize, number: usize, level: u32) {
+/// Makes one change of each kind through this node, and waits until all members have the same state. None of the changes
+/// affects the mail of the devices.
+fn change_everything(cluster: &TestCluster, index: usize, number: usize) {
     let node = &cluster.nodes[index];
-    let mut changes = format!(
+    let (name, dir) = (&node.name, cluster.path().display());
+    std::fs::write(cluster.path().join("url"), "https://localhost:1/").unwrap();
+    std::fs::write(cluster.path().join("login"), "Route.Password.1").unwrap();
+    let changes = format!(
         "connector create c{number} --template anonymous-relay --from 10.{number}.0.0/24
+         connector create s{number} --from 10.{number}.1.0/24 --shadow require --strict-syntax true
          connector set printers --max-message-size {number}0MB
+         connector set submission --recipients-per-day 5{number}
          allowlist add printers 10.200.{number}.1 --note scanner --expires 90d --owner facilities --ticket 4711
          domain add d{number}.example --type internal-relay
          route add d{number}.example --to a.corp.example:25=3 --to b.corp.example:25=1
+         route add r{number}.example --to a.corp.example:465 --rewrite-from a@corp.example --max-connections-total 3
+         route add l{number}.example --to a.corp.example:587 --auth-user relay --auth-password-file {dir}/login --hide-client
          credential create u{number} --sender a@corp.example --source-ranges 10.30.4.11 --generate
+         credential set scanner@corp.example --recipients-per-hour 5{number}
+         dkim add k{number}.example --algorithm ed25519
+         alias add root{number} --to ops@corp.example
+         alias add noreply{number}@corp.example --discard
+         rewrite add a{number}@corp.example --to b@corp.example
+         alert add ops{number} --url-file {dir}/url
          settings set keep_sent_hours={number}
-         node set {} --weight {number}
+         node set {name} --weight {number} --label rack=r{number}
          queue rules add hold --domain held{number}.example --for 2h
-         cluster join-token create --ttl 10m",
-        node.name
+         cluster join-token create --ttl 10m
+         api-token create t{number} --out {dir}/t{number}.toml"
     );
-    if level >= 2 {
-        changes += &format!(
-            "
-             connector create s{number} --from 10.{number}.1.0/24 --shadow require --strict-syntax true
-             route add r{number}.example --to a.corp.example:465 --rewrite-from a@corp.example --max-connections-total 3
-             dkim add k{number}.example --algorithm ed25519
-             node set {} --label rack=r{number}
-             api-token create t{number} --out {}/t{number}.toml",
-            node.name,
-            cluster.path().display()
-        );
-    }
-    if level >= 3 {
-        changes = format!("{changes}\n{}", changes_of_level_3(cluster, number));
-    }
     let (ctl, endpoint) = (&cluster.ctl, node.rpc.to_string());
-    std::thread::scope(|scope| {
-        for change in changes.lines() {
-            let words: Vec<&str> = change.split_whitespace().chain(["--endpoint", &endpoint]).collect();
-            scope.spawn(move || ctl.ok(&words));
-        }
-    });
+    // A few at a time: all at once would exceed the deadline of a change on a small machine.
+    for some in Vec::from_iter(changes.lines()).chunks(4) {
+        std::thread::scope(|scope| {
+            for change in some {
+                let words: Vec<&str> = change.split_whitespace().chain(["--endpoint", &endpoint]).collect();
+                scope.spawn(move || ctl.ok(&words));
+            }
+        });
+    }
+    a_person_comes_and_goes(cluster, &endpoint, number);
     until(SOON, "all members have the same state", || cluster.agrees().then_some(()));
 }
 
-/// Changes that need feature level 3, one on each line. None of them affects the mail of the devices.
-fn changes_of_level_3(cluster: &TestCluster, number: usize) -> String {
-    let file = cluster.path().join("url");
-    std::fs::write(&file, "https://localhost:1/").unwrap();
-    let file = file.display();
-    format!(
-        "alias add root{number} --to ops@corp.example
-         rewrite add a{number}@corp.example --to b@corp.example
-         connector set submission --recipients-per-day 5{number}
-         credential set scanner@corp.example --recipients-per-hour 5{number}
-         alert add ops{number} --url-file {file}"
-    )
+/// The person has made a token, so the removal concerns more than one object.
+fn a_person_comes_and_goes(cluster: &TestCluster, endpoint: &str, number: usize) {
+    let dir = cluster.path().display();
+    let line = |line: String| cluster.ctl.says(&format!("{line} --endpoint {endpoint}"), 0, &[]);
+    line(format!("user add p{number} --role admin --out {dir}/p{number}.toml"));
+    let person = Ctl::new(&["--config-dir", &format!("{dir}/p{number}")]);
+    person.ok(&["context", "add", "own", "--from-file", &format!("{dir}/p{number}.toml")]);
+    let create = format!("api-token create of-p{number} --out {dir}/of-p{number}.toml");
+    person.says(&format!("--context own --endpoint {endpoint} {create}"), 0, &[]);
+    line(format!("user remove p{number} --cascade --yes"));
 }
 
 /// Starts the new program beside the running front, as `systemctl reload` does.

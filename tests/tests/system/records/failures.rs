@@ -1,20 +1,18 @@
-//! The answers stay the same when nodes stop, disks are lost, damaged or full, and versions change.
+//! The answers stay the same when nodes stop, and when disks are lost, damaged or full.
 
 use std::fs;
 use std::io::Read;
 use std::net::TcpStream;
-use std::path::Path;
 use std::time::Duration;
 
 use posthouse_tests::clients::visitor::CONSOLE;
 use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::faults::disk::Disk;
 use posthouse_tests::faults::on_disk::{NODE, on_disk};
-use posthouse_tests::{Ability, Device, Outcome, TestCluster, binary, free_port, needs, until};
+use posthouse_tests::{Ability, Device, Outcome, TestCluster, free_port, needs, until};
 use rustix::process::Signal;
 
 use super::ledger::{Ledger, json};
-use crate::cluster::rolling_upgrade::{released_program, restart};
 
 /// Waits until a node has all that the other nodes have.
 fn until_fetched(cluster: &TestCluster, index: usize) {
@@ -214,59 +212,4 @@ fn records_give_way_to_mail_and_come_back() {
         json(&own, "message trace --limit 1")["gaps"].as_array()?.is_empty().then_some(())
     });
     assert_eq!(ledger.assert_all(&own), [""; 0]);
-}
-
-#[test]
-#[ignore = "full: CI has the data of 0.3.0"]
-fn records_of_0_3_0_are_taken_over_whole() {
-    let (old, new) = (released_program("0.3.0"), binary("posthouse"));
-    needs!(old);
-    let mut cluster = TestCluster::start_on(&Stage { program: Some(&old), ..Stage::loopback() });
-    let mut ledger = Ledger::new(&cluster);
-    ledger.send(&cluster, 0..2);
-    // The nodes that are asked after each step. A node that has gone back has only what it has counted since.
-    let steps = [(0, &new, [0, 2]), (1, &new, [1, 2]), (1, &old, [0, 0]), (1, &new, [1, 2]), (2, &new, [0, 2])];
-    for (round, (index, program, asked)) in (2..).zip(steps) {
-        restart(&mut cluster, index, program);
-        ledger.send(&cluster, round..round + 1);
-        asked.into_iter().for_each(|asked| ledger.assert_records(&cluster.own_ctl(asked)));
-        cluster.own_ctl(0).says("report", 0, &["(older version)"]);
-    }
-    until(START, "all tracking is in the journals", || {
-        json(&cluster.own_ctl(0), "message trace")["gaps"].as_array()?.is_empty().then_some(())
-    });
-    cluster.kill_node(2);
-    ledger.assert_records(&cluster.own_ctl(0));
-}
-
-#[test]
-#[ignore = "full: CI has unit tests of the search index, and a downgrade before a node has built it"]
-fn the_search_index_outlasts_a_downgrade() {
-    let old = released_program("0.4.0");
-    let new = binary("posthouse");
-    needs!(old);
-    let mut cluster = TestCluster::start_on(&Stage { program: Some(&old), ..Stage::loopback() });
-    let mut ledger = Ledger::new(&cluster);
-    ledger.send(&cluster, 0..1);
-
-    restart(&mut cluster, 0, &new);
-    let records = cluster.nodes[0].dir.join("data/records");
-    until(Duration::from_secs(150), "the node builds its index without a search", || {
-        has_logged_an_index(&records).then_some(())
-    });
-    ledger.assert_records(&cluster.own_ctl(0));
-
-    // The older version adds messages that the index lacks.
-    for (round, program) in (1..).zip([&old, &new]) {
-        restart(&mut cluster, 0, program);
-        ledger.send(&cluster, round..round + 1);
-        ledger.assert_records(&cluster.own_ctl(0));
-    }
-}
-
-/// Whether a write-ahead log of the database has the entry that says what the search index covers.
-fn has_logged_an_index(records: &Path) -> bool {
-    let files = fs::read_dir(records).unwrap().map(|entry| entry.unwrap().path());
-    let mut logs = files.filter(|file| file.extension().is_some_and(|extension| extension == "log"));
-    logs.any(|log| String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).contains(r#""numbers":{""#))
 }

@@ -122,8 +122,8 @@ impl Ledger {
         sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
 
-    /// The answers that version 0.3.0 has, too.
-    pub(super) fn assert_records(&self, ctl: &Ctl) {
+    /// The answers of tracking, devices, usage and refusals.
+    fn assert_records(&self, ctl: &Ctl) {
         let traced = json(ctl, "message trace --recipient a@partner.example --limit 10000");
         assert_eq!(
             by_name(&traced["messages"], "subject", |one| one["status"].as_str().unwrap().to_owned()),
