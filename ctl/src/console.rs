@@ -62,11 +62,7 @@ impl Console {
         if time_zone::is_known() {
             return Ok(client);
         }
-        let settings = match client.read(rpc::ListSettings, &ListRequest::default()).await {
-            Err(failure) if failure.is_unknown_call() => Vec::new(),
-            reply => reply?.settings,
-        };
-        // An older cluster has no such setting.
+        let settings = client.read(rpc::ListSettings, &ListRequest::default()).await?.settings;
         let name = settings.iter().find(|setting| setting.key == "time_zone").map_or("UTC", |setting| &setting.value);
         time_zone::set(TimeZone::get(name.trim()).map_err(|error| {
             Failure::usage("the cluster's time zone is unknown here", error.to_string(), "update the package tzdata")

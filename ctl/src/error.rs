@@ -106,11 +106,6 @@ impl Failure {
         self
     }
 
-    /// Whether the node does not know the call: it may be an older one.
-    pub(crate) fn is_unknown_call(&self) -> bool {
-        self.0.fix == OF_THIS_VERSION
-    }
-
     /// Adds the nearest existing name to the fix.
     #[must_use]
     pub(crate) fn with_suggestion(self, suggestion: Option<&str>) -> Self {

@@ -90,15 +90,13 @@
       retries: 150
       delay: 2
       changed_when: false
-    # A node before 0.4.0 lacks the page. The node before it was asked after its restart.
     - name: Wait until the node may stop
       ansible.builtin.uri: &ok_to_stop
         url: http://127.0.0.1:9180/ok-to-stop
-        status_code: [200, 404]
         return_content: true
         use_proxy: false
       register: may_stop
-      until: may_stop.status in [200, 404]
+      until: may_stop.status == 200
       retries: 300
       delay: 1
       when: newer.stdout != ""
@@ -110,7 +108,7 @@
     - name: Wait until all messages have their copies again
       ansible.builtin.uri: *ok_to_stop
       register: is_whole
-      until: is_whole.status in [200, 404]
+      until: is_whole.status == 200
       retries: 300
       delay: 1
       when: newer.stdout != ""

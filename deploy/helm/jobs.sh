@@ -33,7 +33,7 @@ may_stop() {
     last=$(posthousectl node list -o name | sed -n "s/^$1-\([0-9]*\)\$/\1/p" | sort -rn | head -n 1)
     answer=0
     posthousectl node ok-to-stop "$1-$last" --wait 20s || answer=$?
-    # Nodes before 0.4.0 cannot answer, which is another exit code.
+    # A cluster that cannot answer has another exit code, and may need this upgrade.
     [ "$answer" = 1 ] || return 0
     echo "The upgrade would stop $1-$last now. If this upgrade repairs the cluster, add --no-hooks." >&2
     return 1

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::v1::{LetterFilter, MessageTraceReply, MessageTraceRequest, QueueRequest, TracedMessage};
+use crate::v1::{LetterFilter, MessageTraceReply, QueueRequest, TracedMessage};
 use crate::words::MessageEvent;
 
 impl LetterFilter {
@@ -18,14 +18,6 @@ impl QueueRequest {
     #[must_use]
     pub fn needs_new_nodes(&self) -> bool {
         [&self.message_id, &self.session_id, &self.subject].iter().any(|text| !text.is_empty())
-    }
-}
-
-impl MessageTraceRequest {
-    /// Whether it has a search that needs `Feature::MessageFilters`.
-    #[must_use]
-    pub fn needs_new_nodes(&self) -> bool {
-        [&self.text, &self.device, &self.counted].iter().any(|text| !text.is_empty())
     }
 }
 
@@ -88,12 +80,11 @@ fn join(mut parts: Vec<TracedMessage>) -> Option<TracedMessage> {
             (whole.status, whole.held_by) = (part.status, part.held_by);
         }
         whole.kept |= part.kept;
-        // A node before 0.5.0 leaves the name out.
+        // Records from before 0.5.0 lack the name.
         if whole.helo.is_empty() {
             whole.helo = part.helo;
         }
     }
-    // Here, because nodes before 0.4.0 send only the number.
     whole.internal_id_text = whole.internal_id.to_string();
     Some(whole)
 }

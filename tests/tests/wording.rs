@@ -23,7 +23,6 @@ const SEARCHES: &[(&str, &[&str])] = &[
         "a name or mark: one constant serves its writer and its reader",
         &[
             "ctl/src/config_files/imported.rs",
-            "ctl/src/error.rs",
             "node/admin/src/records/audit.rs",
             "node/client/src/connector.rs",
             "node/outbound/src/tls_policy/secure_dns.rs",
@@ -31,19 +30,14 @@ const SEARCHES: &[(&str, &[&str])] = &[
             "node/policy/src/route/send.rs",
         ],
     ),
-    (
-        "sentences of nodes up to 0.3.0, which send no fields",
-        &[
-            "ctl/src/commands/tls/failed.rs",
-            "node/core/src/records/journal/import.rs",
-            "node/admin/src/status/machines.rs",
-            "node/client/src/advice.rs",
-            "node/policy/src/advice/warning.rs",
-        ],
-    ),
+    ("files of versions before 0.4.0, which have no fields", &["node/core/src/records/journal/import.rs"]),
     (
         "the result is only another wording or layout of the same text",
-        &["node/console/src/ui/parts.rs", "node/core/src/queue/results/tls_report_mail.rs"],
+        &[
+            "node/console/src/ui/parts.rs",
+            "node/core/src/queue/results/tls_report_mail.rs",
+            "node/policy/src/advice/warning.rs",
+        ],
     ),
     (
         "texts of providers, classified where they enter",

@@ -1,11 +1,10 @@
 //! `status`: the cluster on one screen, or the next step on a machine that belongs to no cluster yet.
 
 use clap::Args;
-use posthouse_client::advice::of_status;
 use posthouse_client::parse::grouped;
-use posthouse_client::status::{copies, front_trouble, node_state, site_verdict, taking_over};
+use posthouse_client::status::{copies, node_state, site_verdict, taking_over};
 use posthouse_client::words::ago;
-use posthouse_proto::v1::{self, CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member};
+use posthouse_proto::v1::{CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member};
 use posthouse_proto::words::{CertificateKind, LocalState, MailVerdict, ProcessKind};
 
 use super::front;
@@ -48,7 +47,7 @@ pub(crate) async fn run(args: StatusArgs, console: &Console) -> Result<Exit, Fai
         let request = LocalStatusRequest {};
         let timeout = console.global.timeout;
         let mut process = client.local().await?;
-        // A node of an older version may not have this call; then the cluster's status is enough.
+        // If the process does not answer, the call for the cluster's status reports that.
         if let Ok(Ok(reply)) = tokio::time::timeout(timeout, process.local_status(request)).await {
             let reply = reply.into_inner();
             if reply.kind() == ProcessKind::Front || reply.state() != LocalState::Member {
@@ -144,23 +143,12 @@ fn evidence(reply: &ClusterStatusReply) -> Option<String> {
 }
 
 pub(super) fn warnings(page: &mut Page, reply: &ClusterStatusReply) {
-    for (index, warning) in not_ready(reply).into_iter().chain(of_status(reply)).enumerate() {
+    for (index, warning) in reply.warning_details.iter().enumerate() {
         if index == 0 {
             page.line("");
         }
-        page.warning_with_remedies(&warning);
+        page.warning_with_remedies(warning);
     }
-}
-
-/// Nodes before 0.5.0 do not warn of nodes and fronts that are not ready.
-fn not_ready(reply: &ClusterStatusReply) -> Vec<v1::Warning> {
-    if !reply.verdict.is_empty() {
-        return Vec::new();
-    }
-    let nodes = reply.members.iter().filter(|member| member.reachable && !member.ready && !member.reason.is_empty());
-    let nodes = nodes.map(|Member { name, reason, .. }| format!("{name} is not ready: {reason}"));
-    let texts = nodes.chain(reply.fronts.iter().filter_map(front_trouble));
-    texts.map(|text| v1::Warning { text, ..Default::default() }).collect()
 }
 
 /// When certificates end: the first one of each kind, or with `-o wide` all of them.

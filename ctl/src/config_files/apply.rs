@@ -294,9 +294,7 @@ async fn as_one_revision(client: &mut Client, plan: &Plan, dry_run: bool) -> Res
     let changes = plan.steps.iter().map(|step| ConfigurationChange { change: Some(step.change.clone()) }).collect();
     let request = ChangeConfigurationRequest { changes, dry_run, atomic: true, ..Default::default() };
     let reply = client.write(rpc::ChangeConfiguration, &request).await?;
-    reply.write.ok_or_else(|| {
-        Failure::usage("the node does not know --atomic", "it is older than 0.4.0", "leave out --atomic")
-    })
+    Ok(reply.write.unwrap_or_default())
 }
 
 /// The error of a change, with what was done before it and what was not.

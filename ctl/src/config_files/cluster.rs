@@ -53,13 +53,13 @@ async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64)
     let mut objects = objects_of(Listed {
         connectors: connectors.connectors,
         ranges: ranges::pages(client, ListAllowlistEntriesRequest::default()).await?.entries,
-        domains: or_none(client.read(rpc::ListDomains, &all).await)?.domains,
-        routes: or_none(client.read(rpc::ListRoutes, &all).await)?.routes,
-        credentials: or_none(client.read(rpc::ListCredentials, &all).await)?.credentials,
-        alerts: or_none(client.read(rpc::ListAlerts, &all).await)?.alerts,
-        directories: or_none(client.read(rpc::ListDirectories, &all).await)?.directories,
-        aliases: or_none(address_rules::list(client, MapKind::Alias).await)?.rules,
-        rewrites: or_none(address_rules::list(client, MapKind::Rewrite).await)?.rules,
+        domains: client.read(rpc::ListDomains, &all).await?.domains,
+        routes: client.read(rpc::ListRoutes, &all).await?.routes,
+        credentials: client.read(rpc::ListCredentials, &all).await?.credentials,
+        alerts: client.read(rpc::ListAlerts, &all).await?.alerts,
+        directories: client.read(rpc::ListDirectories, &all).await?.directories,
+        aliases: address_rules::list(client, MapKind::Alias).await?.rules,
+        rewrites: address_rules::list(client, MapKind::Rewrite).await?.rules,
     });
     let changed = settings::settings(client).await?.settings.into_iter().filter(|one| one.value != one.default_value);
     let fields: Fields = changed.map(|one| (one.key, one.value.into())).collect();
@@ -95,9 +95,4 @@ async fn clear_old_defaults(client: &mut Client, connectors: &mut [Connector]) -
             connector.connection_timeout_secs.and_then(|secs| ConnectionTimeout::of_old_node(secs).0);
     }
     Ok(())
-}
-
-/// A node of an older version has no such objects.
-fn or_none<T: Default>(answer: Result<T, Failure>) -> Result<T, Failure> {
-    answer.or_else(|failure| if failure.is_unknown_call() { Ok(T::default()) } else { Err(failure) })
 }

@@ -42,7 +42,7 @@ pub(super) struct Tried {
 /// `names_devices` also asks whom the plan would stop.
 ///
 /// # Errors
-/// When the cluster does not answer, or is too old for this.
+/// When the cluster does not answer.
 pub(super) async fn run(
     client: &mut Client,
     console: &Console,

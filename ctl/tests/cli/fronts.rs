@@ -1,6 +1,6 @@
 //! Files for load balancers.
 
-use posthouse_proto::v1::{Front, JoinClusterReply, ListFrontsReply, ListSettingsReply};
+use posthouse_proto::v1::{Front, JoinClusterReply, ListFrontsReply};
 
 use super::*;
 
@@ -11,7 +11,6 @@ fn a_new_front_belongs_into_the_files_of_all() {
     bench
         .fake
         .says("join_cluster", Ok(JoinClusterReply { name: "f2".into(), ..JoinClusterReply::default() }))
-        .says("list_settings", Ok(ListSettingsReply::default()))
         .says("list_fronts", Ok(ListFrontsReply { fronts: vec![front] }));
     let render = "front render keepalived --front f1 --vip 10.20.0.25/24 --interface eth0";
     for line in ["front add --token x", render] {

@@ -1,5 +1,7 @@
 //! Lists, passwords and CAs in files that Windows programs wrote.
 
+use posthouse_client::advice;
+use posthouse_policy::advice::Warning;
 use posthouse_proto::v1::{
     self, ChangeConfigurationReply, ConfigurationChangeResult, Problem, PutCredentialReply, WriteReply,
 };
@@ -83,9 +85,9 @@ fn a_long_list_is_tried_before_anything_is_added() {
 fn the_guard_counts_a_list_of_several_trials_whole() {
     let bench = Bench::new();
     bench.writes(&[]);
-    let part = "open-relay guard overridden: 40256 IPv4 addresses together".to_owned();
-    let tried =
-        ConfigurationChangeResult { write: Some(WriteReply { warnings: vec![part], ..written() }), problem: None };
+    let mut part = written();
+    advice::set(&mut part, [advice::warning_out(&Warning::overridden_guard("40256 IPv4 addresses together"))]);
+    let tried = ConfigurationChangeResult { write: Some(part), problem: None };
     let relaying = Connector { name: "printers".into(), relay: "external".into(), ..Connector::default() };
     let limit = v1::Setting { key: "relay_addresses_max".into(), value: "100000".into(), ..Default::default() };
     let present = v1::AllowlistEntry { range: "10.20.31.0/24".into(), ..Default::default() };
@@ -93,7 +95,7 @@ fn the_guard_counts_a_list_of_several_trials_whole() {
         .fake
         .says("change_configuration", Ok(ChangeConfigurationReply { results: vec![tried], ..Default::default() }))
         .says("list_connectors", Ok(ListConnectorsReply { connectors: vec![relaying], ..Default::default() }))
-        .says("list_settings", Ok(v1::ListSettingsReply { settings: vec![limit], ..Default::default() }))
+        .says("list_settings", Ok(ListSettingsReply { settings: vec![limit], ..Default::default() }))
         .says(
             "list_allowlist_entries",
             Ok(v1::ListAllowlistEntriesReply { entries: vec![present], ..Default::default() }),

@@ -28,7 +28,8 @@ use std::process::{Command, Stdio};
 
 use fake::Fake;
 use posthouse_proto::v1::{
-    AwaitRevisionReply, ClusterStatusReply, Connector, ListConnectorsReply, Member, StringList, WriteReply,
+    AwaitRevisionReply, ClusterStatusReply, Connector, ListConnectorsReply, ListSettingsReply, Member, StringList,
+    WriteReply,
 };
 use serde_json::Value;
 
@@ -66,6 +67,7 @@ struct Bench {
 impl Bench {
     fn new() -> Self {
         let bench = Self { fake: Fake::default(), dir: tempfile::tempdir().unwrap() };
+        bench.fake.says("list_settings", Ok(ListSettingsReply::default()));
         bench.fake.serve_unix(&bench.socket());
         bench
     }

@@ -39,11 +39,13 @@ fn messages_that_were_set_aside_are_shown_and_leave_the_cluster_healthy() {
     let bench = Bench::new();
     let mut status = cluster(true, "h:1");
     status.members[0].quarantined = 2;
-    status.warnings.push("n1 has set messages aside: 2   posthousectl queue quarantine list".into());
+    status
+        .warning_details
+        .push(posthouse_proto::v1::Warning { text: "n1 has set messages aside: 2".into(), ..Default::default() });
     bench.fake.says("cluster_status", Ok(status));
     for command in ["status", "cluster status"] {
         let out = bench.run(command).exits(0).out;
-        assert!(out.contains("\n! n1 has set messages aside: 2: posthousectl queue quarantine list\n"), "{out}");
+        assert!(out.contains("\n! n1 has set messages aside: 2\n"), "{out}");
         let value = bench.run(&format!("{command} -o json")).exits(0).json();
         assert_eq!(value["members"][0]["quarantined"], 2, "{value}");
     }

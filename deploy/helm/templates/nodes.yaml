@@ -18,7 +18,7 @@ spec:
   serviceName: {{ .Release.Name }}-nodes
   # The founders wait for each other, and are not ready before.
   podManagementPolicy: Parallel
-  # Time for load balancers to use a restarted node, before the next node stops. Pods of 0.3.0 have no other margin.
+  # Time for load balancers to use a restarted node, before the next node stops.
   minReadySeconds: 15
   persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
   selector:

@@ -1,4 +1,4 @@
-//! Warnings and remedies as the API carries them: as fields, and as the sentences that released versions send and read.
+//! Warnings and remedies as the API carries them: as fields, and as sentences.
 
 use posthouse_policy::advice::{CommandLine, Remedy, Warning, WarningKind};
 use posthouse_proto::v1;
@@ -12,7 +12,7 @@ pub fn remedy_out(remedy: &Remedy) -> v1::Remedy {
     }
 }
 
-/// The command of a remedy. Version 0.3.0 does not send its arguments.
+/// The command of a remedy, unless it is only words.
 pub fn command_of(remedy: &v1::Remedy) -> Option<CommandLine> {
     (!remedy.arguments.is_empty()).then(|| CommandLine::default().typed(&remedy.arguments))
 }
@@ -57,18 +57,6 @@ pub fn sentence(warning: &v1::Warning) -> String {
     Warning::sentence(&warning.text, &warning.command)
 }
 
-/// The warnings of `status`, without the mail risks.
-pub fn of_status(status: &v1::ClusterStatusReply) -> Vec<v1::Warning> {
-    // Before 0.3.0 there are only sentences, and no risks among them.
-    if !status.has_checked_mail && status.warning_details.is_empty() {
-        return status.warnings.iter().map(|sentence| of_release(sentence)).collect();
-    }
-    // In `command` of 0.3.0, a next hop may have written.
-    let is_old = |warning: &v1::Warning| warning.severity.is_empty();
-    let read = |warning: &v1::Warning| if is_old(warning) { of_release(&sentence(warning)) } else { warning.clone() };
-    status.warning_details.iter().map(read).collect()
-}
-
 /// The warnings about a change.
 pub fn of_change(reply: &v1::WriteReply) -> Vec<v1::Warning> {
     with_details(&reply.warnings, &reply.warning_details)
@@ -78,10 +66,14 @@ pub fn of_route_test(reply: &v1::TestRouteReply) -> Vec<v1::Warning> {
     with_details(&reply.warnings, &reply.warning_details)
 }
 
-/// Older nodes send only the sentences.
+/// A sentence without fields, which a client has added, is a remark.
 fn with_details(sentences: &[String], details: &[v1::Warning]) -> Vec<v1::Warning> {
     let read = |words: &String| {
-        details.iter().find(|detail| sentence(detail) == *words).cloned().unwrap_or_else(|| of_release(words))
+        details
+            .iter()
+            .find(|detail| sentence(detail) == *words)
+            .cloned()
+            .unwrap_or_else(|| warning_out(&Warning::of_sentence(words)))
     };
     sentences.iter().map(read).collect()
 }
@@ -89,11 +81,7 @@ fn with_details(sentences: &[String], details: &[v1::Warning]) -> Vec<v1::Warnin
 /// The sender with which an explained message goes on, and the rule behind it, if that is another sender.
 pub fn new_sender(reply: &v1::ExplainIpReply) -> Option<String> {
     match (reply.new_sender.as_str(), reply.rewrite.as_str()) {
-        // Version 0.3.0 has it only in a sentence.
-        ("", _) => reply
-            .steps
-            .iter()
-            .find_map(|step| Some(step.detail.split_once("; the message goes on from ")?.1.to_owned())),
+        ("", _) => None,
         (sender, "") => Some(sender.to_owned()),
         (sender, rewrite) => Some(format!("{sender}, by rewrite {rewrite}")),
     }
@@ -103,10 +91,6 @@ pub fn new_sender(reply: &v1::ExplainIpReply) -> Option<String> {
 pub fn set(reply: &mut v1::WriteReply, warnings: impl IntoIterator<Item = v1::Warning>) {
     reply.warning_details = warnings.into_iter().collect();
     reply.warnings = reply.warning_details.iter().map(sentence).collect();
-}
-
-fn of_release(sentence: &str) -> v1::Warning {
-    warning_out(&Warning::of_release(sentence))
 }
 
 #[cfg(test)]
@@ -124,17 +108,5 @@ mod tests {
         let read = of_change(&reply);
         assert!(is(&read[0], WarningKind::NoAdmin));
         assert_eq!(command_of(&read[0].remedies[0]), warning.remedies[0].command);
-    }
-
-    #[test]
-    fn an_older_node_gives_no_command() {
-        let (text, command) = ("1 message waits for mx.example: no".to_owned(), "touch made".to_owned());
-        let of_0_2 = v1::ClusterStatusReply { warnings: vec![format!("{text}   {command}")], ..Default::default() };
-        let warning_details = vec![v1::Warning { text, command, ..Default::default() }];
-        for status in [v1::ClusterStatusReply { warning_details, has_checked_mail: true, ..of_0_2.clone() }, of_0_2] {
-            let warnings = of_status(&status);
-            assert_eq!(sentence(&warnings[0]), "1 message waits for mx.example: no: touch made");
-            assert!(warnings[0].remedies.is_empty());
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! Limits a change of messages to those that its review has counted. It uses only filters that version 0.4.0 knows.
+//! Limits a change of messages to those that its review has counted.
 
 use jiff::Timestamp;
 use posthouse_proto::v1::{MessageResendRequest, QueueChangeReply, QueueRequest};

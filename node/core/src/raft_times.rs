@@ -27,7 +27,7 @@ pub enum RaftTimesError {
 impl RaftTimes {
     /// They bear syncs of 300 ms and a round trip of 150 ms.
     pub const DEFAULT: Self = Self::from_millis(250, 800, 1200);
-    /// The defaults of versions before 0.5.0.
+    /// What node files from before 0.5.0 count on for the times that they leave out.
     pub const SHORT: Self = Self::from_millis(50, 100, 150);
 
     const fn from_millis(heartbeat: u64, min: u64, max: u64) -> Self {

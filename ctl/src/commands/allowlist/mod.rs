@@ -347,8 +347,6 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
         let requests = trials.iter().map(|batches| batches.iter().copied().map(request).collect());
         written = match try_all(&mut client, console, requests, args.write.dry_run).await {
             Ok(tried) => tried,
-            // An older node cannot try it.
-            Err(failure) if failure.is_unknown_call() && !args.write.dry_run => WriteReply::default(),
             Err(failure) => {
                 return Err(suggest(CONNECTOR, failure, &args.connector, lookup::names(&mut client)).await);
             }

@@ -145,20 +145,16 @@ pub(super) fn describe(page: &mut Page, request: &ExplainIpRequest, reply: &Expl
     } else if !is_accepted && !reply.why.is_empty() {
         page.line(&format!("Why  {}", reply.why));
     }
-    for (index, fix) in reply.fixes.iter().enumerate() {
+    for (index, (fix, remedy)) in reply.fixes.iter().zip(&reply.remedies).enumerate() {
         let label = if index == 0 { "Fix  " } else { "     " };
-        // Version 0.3.0 sends only the sentences.
-        let command = reply.remedies.get(index).and_then(|remedy| Some((&remedy.condition, command_of(remedy)?)));
+        let command = command_of(remedy);
         match &command {
-            Some((purpose, command)) if !purpose.is_empty() => {
-                page.line(&format!("{label}{purpose}:\n       {command}"))
+            Some(command) if !remedy.condition.is_empty() => {
+                page.line(&format!("{label}{}:\n       {command}", remedy.condition))
             }
             _ => page.line(&format!("{label}{fix}")),
         }
-        command.and_then(|(_, command)| command.gap()).iter().for_each(|gap| page.line(&format!("     {gap}")));
-    }
-    if reply.remedies.len() < reply.fixes.len() {
-        page.warning("this advice is from a node of an older version: check its values before you paste it");
+        command.and_then(|command| command.gap()).iter().for_each(|gap| page.line(&format!("     {gap}")));
     }
     for note in &reply.notes {
         page.warning(note);

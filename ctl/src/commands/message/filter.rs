@@ -7,7 +7,6 @@ use posthouse_client::parse;
 use posthouse_proto::v1::{LetterFilter, MessageTraceRequest};
 
 use crate::commands::shared::message_filter::{MessageFlags, State};
-use crate::commands::shared::nodes::needs_new_nodes;
 use crate::console::Console;
 use crate::error::Failure;
 
@@ -67,13 +66,9 @@ enum Counted {
 }
 
 impl SearchFlags {
-    pub(super) async fn request(
-        self,
-        letters: LetterFilter,
-        console: &Console,
-    ) -> Result<MessageTraceRequest, Failure> {
+    pub(super) fn request(self, letters: LetterFilter) -> MessageTraceRequest {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let request = MessageTraceRequest {
+        MessageTraceRequest {
             letters: Some(letters),
             text: self.text,
             device: self.device,
@@ -81,10 +76,6 @@ impl SearchFlags {
             slower_than_ms: self.slower_than.map(ms),
             within_ms: self.within.map(ms),
             ..MessageTraceRequest::default()
-        };
-        if request.needs_new_nodes() {
-            needs_new_nodes(console, "this filter").await?;
         }
-        Ok(request)
     }
 }

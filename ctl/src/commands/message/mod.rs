@@ -109,7 +109,7 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     let needs_no_period = args.messages.needs_no_period();
     let messages = args.messages.request(console).await?;
     let since_ms = args.since.map(Timestamp::as_millisecond);
-    let mut search = args.search.request(messages.clone(), console).await?;
+    let mut search = args.search.request(messages.clone());
     // The period of a report is exact. Any other begins by the clock of the node.
     search.since_ms = since_ms.filter(|_| !search.counted.is_empty());
     let refused = refusals_like(&messages).map(|request| ListRefusalsRequest {

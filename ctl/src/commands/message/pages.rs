@@ -66,7 +66,6 @@ pub(in crate::commands) async fn newest(
 pub(super) struct Pages {
     request: MessageTraceRequest,
     since_secs: u64,
-    until: Option<Timestamp>,
     began: Instant,
     progress: Progress,
     /// How far back every node has searched; `None` before the first page.
@@ -86,16 +85,7 @@ impl Pages {
             ..search
         };
         let (began, progress) = (Instant::now(), Progress::new());
-        Self {
-            request,
-            since_secs,
-            until,
-            began,
-            progress,
-            back_to: None,
-            missing: Missing::default(),
-            arriving: vec![],
-        }
+        Self { request, since_secs, began, progress, back_to: None, missing: Missing::default(), arriving: vec![] }
     }
 
     /// The next page, if a node has more. `found` is the number for the report of progress.
@@ -114,15 +104,10 @@ impl Pages {
                 .say_that(|| format!("{} messages so far, back to {}", grouped(found as u64), short_time(back_to)));
         }
         let request = &self.request;
-        let mut reply = client.read(rpc::MessageTrace, request).await?;
+        let reply = client.read(rpc::MessageTrace, request).await?;
         self.missing.add(reply.gaps, reply.unreachable, Timestamp::now());
         (self.request.after, self.back_to) = (reply.more, Some(reply.back_to));
         add_names(&mut self.arriving, reply.arriving);
-        // Nodes before version 0.4.0 ignore the end of the period.
-        reply.messages.retain(|message| match (self.until, message.received_at.parse::<Timestamp>()) {
-            (Some(until), Ok(received)) => received < until,
-            _ => true,
-        });
         Ok(Some(reply.messages))
     }
 }

@@ -147,7 +147,6 @@ async fn acknowledge(selection: Selection, console: &Console) -> Result<Exit, Fa
             "leave out the filter, or leave out --acknowledge to purge messages",
         ));
     }
-    // A node of 0.3.0 does not know the field. It purges nothing, because the request selects no message.
     let request = MessageResendRequest { acknowledge: true, options: Some(write.options()), ..Default::default() };
     let reply = console.client().await?.write(rpc::MessagePurge, &request).await?;
     let QueueChangeReply { changed, unreachable, errors, dry_run, .. } = reply;

@@ -66,11 +66,6 @@ pub(super) async fn run(args: CheckArgs, destroy: bool, console: &Console) -> Re
                 client.reconnect();
                 failure.cause().to_owned()
             }
-            Err(failure) if failure.is_unknown_call() => {
-                let cause = "only nodes of version 0.4.0 or later answer this question".to_owned();
-                let fix = "ask an upgraded node; before the first upgrade: posthousectl status --strict";
-                return Err(failure.with_cause(cause).with_fix(fix));
-            }
             Err(failure) => {
                 let names =
                     async { Ok(nodes(&mut client).await?.nodes.into_iter().map(|one| one.name).collect::<Vec<_>>()) };

@@ -19,7 +19,7 @@ use crate::output;
 
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How long an empty node may take to note that in the state. Versions before 0.3.0 never do.
+/// How long an empty node may take to note that in the state.
 const NOTED_WITHIN: Duration = Duration::from_secs(3);
 /// How long the cluster may take to prove the copies of the messages that have just moved.
 const PROVED_WITHIN: Duration = Duration::from_secs(10);

@@ -175,7 +175,7 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
     all_are_there(&mut client, &request.ids, there.len() as u64, &there).await
 }
 
-/// Whether a message of `request` has failed and is kept. Older nodes refuse the question.
+/// Whether a message of `request` has failed and is kept.
 async fn has_kept(client: &mut Client, request: &QueueRequest) -> bool {
     let kept = QueueRequest { state: KEPT.to_owned(), ..request.clone() };
     pages::summary(client, &kept, Duration::MAX).await.is_ok_and(|found| found.messages > 0)

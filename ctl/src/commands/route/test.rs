@@ -79,7 +79,7 @@ fn describe(page: &mut Page, reply: &TestRouteReply, connect: bool) {
         let mut rows = Rows::new(&["NEXT HOP", "ADDRESS", ">PREFERENCE", "STATE"]);
         for hop in &reply.hops {
             let preference = hop.preference.map_or_else(|| "-".to_owned(), |preference| preference.to_string());
-            rows.push([hop.host.clone(), hop.address.clone(), preference, state(reply, hop, connect).to_owned()]);
+            rows.push([hop.host.clone(), hop.address.clone(), preference, state(hop, connect).to_owned()]);
         }
         page.line("");
         page.table(&rows, "");
@@ -103,10 +103,8 @@ fn describe(page: &mut Page, reply: &TestRouteReply, connect: bool) {
     of_route_test(reply).iter().for_each(|warning| page.warning_with_remedies(warning));
 }
 
-fn state(reply: &TestRouteReply, hop: &TestedHop, connect: bool) -> &'static str {
-    // Nodes before 0.3.0 do not mark the next hop that accepted the connection.
-    let is_marked = reply.connected.is_empty() || reply.hops.iter().any(|hop| hop.is_connected);
-    match (connect && is_marked, hop.passed_over) {
+fn state(hop: &TestedHop, connect: bool) -> &'static str {
+    match (connect, hop.passed_over) {
         _ if hop.is_connected => "connected",
         (true, true) => "failed",
         (true, false) => "not connected",

@@ -11,7 +11,7 @@ use posthouse_proto::v1::{ListRefusalsReply, ListRefusalsRequest, Refusal};
 
 use crate::client::Client;
 use crate::commands::shared::messages::note_period;
-use crate::commands::shared::nodes::{complete_records, needs_new_nodes};
+use crate::commands::shared::nodes::complete_records;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Rows, ago, or_dash};
@@ -68,9 +68,6 @@ pub(crate) struct RefusedArgs {
 /// When the command fails, or a node did not answer, after what is known was printed.
 pub(in crate::commands) async fn run(args: RefusedArgs, console: &Console) -> Result<Exit, Failure> {
     let RefusedArgs { client_ip, id, user, sender, recipient, connector, text, since, until, limit } = args;
-    if !text.is_empty() {
-        needs_new_nodes(console, "--text").await?;
-    }
     let since_ms = since.map(Timestamp::as_millisecond).or_else(|| (!id.is_empty()).then_some(0));
     let request = ListRefusalsRequest {
         client_ip,

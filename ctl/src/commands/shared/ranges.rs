@@ -20,7 +20,6 @@ pub(crate) async fn pages(
     loop {
         let page = client.read(rpc::ListAllowlistEntries, &request).await?;
         all.revision = page.revision;
-        request.without = page.usage.as_ref().map(|usage| usage.unreachable.clone()).unwrap_or_default();
         all.usage = page.usage;
         all.entries.extend(page.entries);
         match all.entries.last() {

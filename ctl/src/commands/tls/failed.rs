@@ -63,12 +63,7 @@ fn remedy(handshake: &FailedHandshake, connectors: &[Connector], tls: &ListCerti
 
 /// The type of key with which a client would work.
 fn needed_key_type(handshake: &FailedHandshake) -> Option<&'static str> {
-    match (handshake.needs_key_type.as_str(), handshake.error.as_str()) {
-        // Nodes of 0.3.0 only send the sentence.
-        ("rsa", _) | ("", "the client needs an RSA certificate") => Some("rsa"),
-        ("ecdsa", _) | ("", "the client needs an ECDSA certificate") => Some("ecdsa"),
-        _ => None,
-    }
+    ["rsa", "ecdsa"].into_iter().find(|key_type| *key_type == handshake.needs_key_type)
 }
 
 /// How the clients of a connector get a certificate with this type of key.

@@ -92,9 +92,6 @@ impl Adviser {
         if let Some(advice) = self.offer_logins(refused) {
             return vec![advice];
         }
-        if refused.reply.remedies.is_empty() && !refused.reply.fixes.is_empty() {
-            return vec![Advice::words("this node is too old to advise; ask an upgraded node: --node NAME")];
-        }
         let remedies = refused.reply.remedies.iter();
         let fixes = remedies.map(|remedy| Advice { text: remedy.condition.clone(), command: command_of(remedy) });
         let (domains, others): (Vec<Advice>, Vec<Advice>) = fixes.partition(|fix| added_domain(fix).is_some());

@@ -132,7 +132,7 @@ async fn add_member(
     pass: &Pass,
     from: &str,
 ) -> Result<v1::JoinReply, Status> {
-    let (level, theirs) = (context.view().state.level(), request.level.max(1));
+    let (level, theirs) = (context.view().state.level(), request.level);
     if theirs < level {
         return Err(reject(
             "PH-JOIN-009",

@@ -116,14 +116,9 @@ impl<'a> Findings<'a> {
                     .remedy("", command!("posthousectl status"))
             }
             Obstacle::Uncopied(id, messages) => {
-                let ((name, own), number) = (of(id), count(messages));
-                let (words, cause) = match own.counts_no_uncopied {
-                    true => (format!("may have the only copy of {number}"), "its version cannot tell which have two"),
-                    false => (
-                        format!("has the only copy of {number}"),
-                        "they were accepted with --shadow off, or there is no second node",
-                    ),
-                };
+                let (name, _) = of(id);
+                let words = format!("has the only copy of {}", count(messages));
+                let cause = "they were accepted with --shadow off, or there is no second node";
                 move_queue(about(Kind::OneCopy, &name, &words, cause).messages(messages), &name)
             }
             Obstacle::AcceptsUncopied(id) => {
@@ -210,20 +205,7 @@ fn evidence(state: &ClusterState, answer: &v1::MemberStatusReply, all: &[Option<
         is_stopping: mail.is_some_and(|mail| mail.is_stopping),
         ..Evidence::default()
     };
-    let Some(own) = &copies.evidence else {
-        // Versions before 0.4.0 only tell how their copies were half a second ago.
-        let messages = answer.queued + mail.map_or(0, |mail| mail.kept);
-        let is_complete = copies.cause.is_empty() && shadow.is_some();
-        return Evidence {
-            messages,
-            copies: copies.kept.iter().map(|kept| kept.messages).sum(),
-            is_complete,
-            has_compared: is_complete,
-            finds_no_room: copies.cause() == SingleCause::NoRoom,
-            counts_no_uncopied: true,
-            ..told
-        };
-    };
+    let own = copies.evidence.unwrap_or_default();
     let process_of = |other: &v1::MemberStatusReply| {
         other.copies.as_ref().and_then(|copies| copies.evidence.as_ref()).map_or(0, |evidence| evidence.process)
     };

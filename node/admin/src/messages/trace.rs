@@ -8,13 +8,11 @@ use std::sync::Arc;
 use futures_util::future::OptionFuture;
 use posthouse_client::messages::subject;
 use posthouse_core::queue::MessageState;
-use posthouse_policy::state::Feature;
 use posthouse_proto::rpc;
 use posthouse_proto::tracking::merge;
 use posthouse_proto::v1::{self, MessageTraceReply, MessageTraceRequest, TracedMessage};
 use posthouse_proto::words::{MessageEvent, MessageStatus};
-use posthouse_runtime::clock::{now_ms, rfc3339};
-use posthouse_runtime::search_words::SearchWords;
+use posthouse_runtime::clock::rfc3339;
 use posthouse_storage::journal::{GapCause, Kind};
 use posthouse_storage::spool::{
     JournalSearch, MessageId, SpoolError, TrackingEventKind, TrackingFilter, TrackingRecord, TrackingStatus,
@@ -25,7 +23,7 @@ use super::lost::{self, LOST};
 use super::tracking::messages;
 use crate::context::Context;
 use crate::input::ids;
-use crate::messages::trace_filter::{WAITED_MAX_MS, matches_of_older_node, narrowed};
+use crate::messages::trace_filter::{WAITED_MAX_MS, narrowed};
 use crate::peers::ask_some;
 use crate::problem::internal;
 use crate::records::device_names;
@@ -85,16 +83,7 @@ async fn trace_any(
     // Other nodes get this request from a member, which may see subjects.
     request.without_subjects |= !sees_subjects;
     request.in_pages |= !request.after.is_empty();
-    if let Some(since_ms) = request.since_ms {
-        // For nodes before version 0.4.0.
-        request.since_secs = u64::try_from(now_ms().saturating_sub(since_ms) / 1000).unwrap_or(0) + 60;
-    }
     let filter = narrowed(context, &request, messages(context, actor, request.letters.as_ref())?).await?;
-    // An older node would look for a phrase. It gets one word, and its pages are narrowed here.
-    let is_widened = filter.words.len() > 1 && request.in_pages && !view.state.has(Feature::SearchWords);
-    if is_widened {
-        request.text = SearchWords::parse(&request.text).longest().to_owned();
-    }
     let mut reply = if request.this_node_only {
         of_spool(context, &request, filter.clone()).await?
     } else if filter.is_about_queues() {
@@ -102,9 +91,6 @@ async fn trace_any(
     } else {
         of_journals(context, &request, filter.clone()).await?
     };
-    if is_widened || !view.state.has(Feature::MessageFilters) {
-        reply.messages.retain(|message| matches_of_older_node(&filter, message));
-    }
     // Pages are not cut, because each node continues after all its rows.
     if is_cut_here && !request.this_node_only {
         let nodes: Vec<String> = view.state.members.values().map(|member| member.value.name.clone()).collect();
@@ -141,7 +127,7 @@ async fn of_journals(
     let (spools, mut reply) =
         (spools_with_more(&reading, &period), MessageTraceReply { messages: found, ..Default::default() });
     let asked = &MessageTraceRequest { this_node_only: true, after: places(before), ..request.clone() };
-    let others = reading.ask_older(&spools, &[], rpc::MessageTrace, asked);
+    let others = reading.ask(&spools, rpc::MessageTrace, asked);
     let here =
         OptionFuture::from(spools.contains(&context.node_name).then(|| of_spool(context, asked, filter.clone())));
     let (here, others) = tokio::join!(here, others);
@@ -217,7 +203,7 @@ async fn ask_queues(context: &Context, reading: &Reading<'_>, found: &mut [Trace
         limit: u32::MAX,
         ..Default::default()
     };
-    let is_asked = |name: &str| answers(reading, name) && !reading.is(name, GapCause::OlderVersion);
+    let is_asked = |name: &str| answers(reading, name);
     let others = ask_some(context, &is_asked, rpc::MessageTrace, asked);
     let was_moving = !context.arriving().is_empty();
     let here = of_spool(context, asked, TrackingFilter { limit: ids.len(), ids, ..Default::default() });
@@ -341,7 +327,8 @@ pub(crate) async fn export(
             spools = spools_with_more(&reading, &accepted);
         }
         let asked = &v1::MessageExportRequest { this_node_only: true, ..request.clone() };
-        others = reading.ask_older(&spools, &request.without, rpc::MessageExport, asked).await;
+        let wanted: Vec<String> = spools.iter().filter(|node| !request.without.contains(node)).cloned().collect();
+        others = reading.ask(&wanted, rpc::MessageExport, asked).await;
         v1::UsageScope { gaps: reply.gaps, unreachable: reply.unreachable, .. } =
             reading.scope(&[Kind::TRACKING], &period);
         let earlier = reading.scope(&[Kind::TRACKING], &accepted).gaps.into_iter();
@@ -370,7 +357,7 @@ pub(crate) async fn export(
     Ok(reply)
 }
 
-/// Decodes the subjects, also those of older nodes, or removes them.
+/// Decodes the subjects, or removes them.
 fn complete_subjects(messages: &mut [TracedMessage], are_shown: bool) {
     for message in messages {
         if !are_shown {

@@ -2,14 +2,14 @@
 
 use std::net::IpAddr;
 
-use posthouse_proto::v1::{MessageTraceRequest, TracedMessage};
+use posthouse_proto::v1::MessageTraceRequest;
 use posthouse_runtime::search_words::SearchWords;
 use posthouse_storage::journal::DAY_MS;
 use posthouse_storage::spool::{AnyPart, DevicePart, RecipientEnd, TrackingFilter};
 use tonic::Status;
 
 use crate::context::Context;
-use crate::input::{ago, limit, needs_new_nodes};
+use crate::input::{ago, limit};
 use crate::problem::reject;
 use crate::records::device_names;
 use crate::records::reading::Reading;
@@ -40,11 +40,6 @@ pub(super) async fn narrowed(
         }
     };
     filter.is_counted = !request.counted.is_empty();
-    // Only pages of older nodes can be narrowed afterwards.
-    if filter.is_counted || !request.in_pages && (request.needs_new_nodes() || request.since_ms.or(until_ms).is_some())
-    {
-        needs_new_nodes(context, "this filter")?;
-    }
     filter.since_ms = filter.since_ms.max(Some(if filter.end.is_some() { since_ms - WAITED_MAX_MS } else { since_ms }));
     filter.before_ms = filter.before_ms.into_iter().chain(until_ms).min();
     filter.limit = limit(request.limit);
@@ -68,20 +63,4 @@ pub(super) async fn narrowed(
 fn device_part(part: &str, last_names: &[(IpAddr, String)]) -> DevicePart {
     let matching = last_names.iter().filter(|(_, searched)| searched.contains(part));
     DevicePart { part: part.to_owned(), by_last_name: matching.map(|(address, _)| *address).collect() }
-}
-
-/// Checks the conditions that an older node has ignored, or was not given.
-pub(super) fn matches_of_older_node(filter: &TrackingFilter, message: &TracedMessage) -> bool {
-    let (Ok(device), Ok(received)) =
-        (message.client_ip.parse::<IpAddr>(), message.received_at.parse::<jiff::Timestamp>())
-    else {
-        return true;
-    };
-    // The first event has the addresses before aliases and rewriting.
-    let originals = message.events.first().map(|event| &event.detail);
-    let names = [&message.sender, &message.header_sender, &message.user, &message.connector];
-    let names = names.into_iter().chain(&message.recipients).chain(originals).map(String::as_str);
-    (filter.since_ms.unwrap_or(0)..filter.before_ms.unwrap_or(i64::MAX)).contains(&received.as_millisecond())
-        && filter.device.as_ref().is_none_or(|wanted| wanted.is_in(device, &message.helo))
-        && filter.words.iter().all(|word| word.is_in(device, &message.helo, &message.subject, names.clone()))
 }

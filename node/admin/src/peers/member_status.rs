@@ -30,7 +30,7 @@ pub(crate) async fn call_member(context: &Context, member: &Member) -> Option<Re
         Ok(context.raft.member_status())
     } else {
         let mut client = peer_client(context, member);
-        // The counts of a restored spool must not replace the last counts of its later life. An older version has no marks.
+        // The counts of a restored spool must not replace the last counts of its later life.
         let has_marks = context.view().state.has(Feature::Lineages);
         let is_current = !has_marks || context.raft.calls().marks().are_confirmed_by(member.id);
         let disk = is_current.then(|| v1::SeenDisk {

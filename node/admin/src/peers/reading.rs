@@ -1,7 +1,5 @@
-//! One question to the records. The answer comes from the journals on this node, and names what they lack. Only a node
-//! of a version without journals is asked itself, so nothing counts twice.
+//! One question to the records. The answer comes from the journals on this node, and names what they lack.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -27,8 +25,6 @@ pub(crate) struct Reading<'a> {
     /// The node whose journals alone are wanted, because the caller adds the answers of all nodes.
     pub(crate) only: Option<String>,
     pub(crate) is_unreadable: bool,
-    /// Older nodes that have answered, with the time from which they have records.
-    older: BTreeMap<String, i64>,
     unreachable: Vec<String>,
 }
 
@@ -39,7 +35,7 @@ impl<'a> Reading<'a> {
             false => context.journal.catch_up(patience()).await,
         };
         let only = this_node_only.then(|| context.node_name.clone());
-        Self { context, coverage, only, is_unreadable: false, older: BTreeMap::new(), unreachable: Vec::new() }
+        Self { context, coverage, only, is_unreadable: false, unreachable: Vec::new() }
     }
 
     /// If the database cannot be read, the result is empty and the whole time is a gap.
@@ -63,31 +59,17 @@ impl<'a> Reading<'a> {
         self.coverage.members.get(node) == Some(&Tail::Open(cause))
     }
 
-    /// Asks the nodes without journals, and the `further` nodes; not the nodes that have failed before (`without`).
-    pub(crate) async fn ask_older<Q: Payload, R: Payload>(
+    /// Asks these nodes themselves, and notes which of them do not answer.
+    pub(crate) async fn ask<Q: Payload, R: Payload>(
         &mut self,
-        further: &[String],
-        without: &[String],
+        nodes: &[String],
         rpc: Rpc<Q, R>,
         request: &Q,
     ) -> Vec<R> {
-        let names =
-            self.coverage.members.keys().filter(|name| self.only.is_none() && self.is(name, GapCause::OlderVersion));
-        let (skipped, older): (Vec<String>, Vec<String>) = names.cloned().partition(|name| without.contains(name));
-        let is_wanted = |name: &str| older.iter().chain(further).any(|one| one == name && !without.contains(one));
+        let is_wanted = |name: &str| nodes.iter().any(|node| node == name);
         let (came, unreachable, _) = ask_some(self.context, &is_wanted, rpc, request).await;
-        self.older.extend(older.into_iter().filter(|name| !unreachable.contains(name)).map(|name| (name, 0)));
-        self.unreachable.extend(skipped.into_iter().chain(unreachable));
+        self.unreachable.extend(unreachable);
         came
-    }
-
-    /// Notes since when an older node has counted.
-    pub(crate) fn note_older(&mut self, scope: Option<&v1::UsageScope>) {
-        if let Some((scope, since)) =
-            scope.and_then(|scope| Some((scope, scope.since.parse::<jiff::Timestamp>().ok()?)))
-        {
-            self.older.insert(scope.since_node.clone(), since.as_millisecond());
-        }
     }
 
     /// What the answer may lack of these kinds in a period.
@@ -96,9 +78,6 @@ impl<'a> Reading<'a> {
         let mut gaps: Vec<Gap> = kinds.iter().flat_map(|kind| self.coverage.gaps(*kind, period)).collect();
         if self.is_unreadable {
             gaps = vec![Gap { node: own.clone(), from_ms: 0, to_ms: i64::MAX, cause: GapCause::Unreadable }];
-        }
-        for gap in gaps.iter_mut().filter(|gap| (gap.cause, gap.to_ms) == (GapCause::OlderVersion, i64::MAX)) {
-            gap.to_ms = self.older.get(&gap.node).copied().unwrap_or(i64::MAX);
         }
         gaps.retain(|gap| gap.to_ms > gap.from_ms.max(period.start));
         gaps.retain(|gap| gap.node.is_empty() || self.only.as_ref().is_none_or(|only| *only == gap.node));

@@ -1,7 +1,6 @@
 //! The devices of all nodes as one list, with a verdict on each: refused, silent or new.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -11,8 +10,8 @@ use posthouse_core::records::devices::{DAYS, Device};
 use posthouse_policy::connector::{OverQuota, RemoteIpRange, SMTP_PORT};
 use posthouse_policy::limits::QuotaAccount;
 use posthouse_policy::state::StateView;
+use posthouse_proto::v1;
 use posthouse_proto::words::{Decision, DeviceState};
-use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::search_words::SearchWords;
 use posthouse_runtime::shutdown::run_blocking;
@@ -106,15 +105,9 @@ pub(crate) async fn read(
 ) -> (Vec<v1::Device>, v1::UsageScope) {
     let mut reading = Reading::begin(context, this_node_only).await;
     let (devices, only) = (context.journal.devices.clone(), reading.only.clone());
-    let mut found: Vec<_> = reading
+    let found = reading
         .read(move |store| Ok(devices.list(store, range, only.as_deref())?.into_iter().map(device_out).collect()))
         .await;
-    let client_ip = range.map(|range| range.to_string()).unwrap_or_default();
-    let asked = &v1::ListDevicesRequest { this_node_only: true, client_ip, ..v1::ListDevicesRequest::default() };
-    for other in reading.ask_older(&[], &[], rpc::ListDevices, asked).await {
-        reading.note_older(other.complete.as_ref());
-        found = run_blocking(move || merged(found.into_iter().chain(other.devices))).await;
-    }
     (found, reading.scope(kinds, &(since_ms..i64::MAX)))
 }
 
@@ -204,45 +197,6 @@ fn device_out((address, device): (IpAddr, Device)) -> v1::Device {
         uses: uses.collect(),
         ..v1::Device::default()
     }
-}
-
-/// Combines the records that nodes have of the same address. Times sort as text.
-fn merged(parts: impl Iterator<Item = v1::Device>) -> Vec<v1::Device> {
-    let mut all: HashMap<String, v1::Device> = HashMap::new();
-    for mut part in parts {
-        let known = match all.entry(part.address.clone()) {
-            Entry::Vacant(free) => {
-                free.insert(part);
-                continue;
-            }
-            Entry::Occupied(known) => known.into_mut(),
-        };
-        // The record with the newest message has the names.
-        if (&part.last_sent, &part.last_seen) > (&known.last_sent, &known.last_seen) {
-            std::mem::swap(known, &mut part);
-        }
-        let day = known.day.max(part.day);
-        let sum = |ours: &[u32], theirs: &[u32]| {
-            let both = on_days(ours, known.day, day).zip(on_days(theirs, part.day, day));
-            both.map(|(ours, theirs)| ours.saturating_add(theirs)).collect()
-        };
-        (known.sent, known.refused) = (sum(&known.sent, &part.sent), sum(&known.refused, &part.refused));
-        known.day = day;
-        known.first_seen = std::mem::take(&mut known.first_seen).min(part.first_seen);
-        known.last_seen = std::mem::take(&mut known.last_seen).max(part.last_seen);
-        for used in part.uses {
-            match known.uses.iter_mut().find(|known| known.connector == used.connector) {
-                Some(known) => {
-                    known.last_sent = std::mem::take(&mut known.last_sent).max(used.last_sent);
-                    known.last_outside = std::mem::take(&mut known.last_outside).max(used.last_outside);
-                }
-                None => known.uses.push(used),
-            }
-        }
-        let refusals = known.last_refusal.take().into_iter().chain(part.last_refusal);
-        known.last_refusal = refusals.max_by(|a, b| a.time.cmp(&b.time));
-    }
-    all.into_values().collect()
 }
 
 /// Counts that begin with the day `first`, as those of `day` and each of the days before.
@@ -390,16 +344,6 @@ mod tests {
             (28, "xxxxx", false),
         ] {
             assert_eq!(is_silent(&sending(ago, days), NOW), expected, "{ago} {days}");
-        }
-    }
-
-    #[test]
-    fn a_device_that_changed_its_node_is_not_silent() {
-        let parts = [sending(3, "xxxxx"), v1::Device { helo: "newest".to_owned(), ..sending(0, "xxx") }];
-        for parts in [parts.to_vec(), parts.iter().rev().cloned().collect()] {
-            let whole = &merged(parts.into_iter())[0];
-            assert_eq!((whole.helo.as_str(), &whole.sent[..9]), ("newest", &[1, 1, 1, 1, 1, 1, 1, 1, 0][..]));
-            assert!(!is_silent(whole, NOW));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use posthouse_core::records::refusals::{Refusal, RefusalFilter};
-use posthouse_proto::{rpc, v1};
+use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::search_words::SearchWords;
 use posthouse_storage::journal::{DAY_MS, Kind};
@@ -40,24 +40,6 @@ pub(crate) async fn list(
     let mut reading = Reading::begin(context, request.this_node_only).await;
     let found = reading.read(move |store| filter.search(store)).await;
     let mut refusals: Vec<_> = found.into_iter().map(|(node, refusal)| refusal_out(&node, refusal)).collect();
-    let asked = &v1::ListRefusalsRequest {
-        this_node_only: true,
-        until_ms,
-        limit: limit as u32,
-        after: String::new(),
-        ..request.clone()
-    };
-    let came = reading.ask_older(&[], &[], rpc::ListRefusals, asked).await;
-    // Older nodes do not know these filters.
-    let words = SearchWords::parse(&request.text);
-    let (sender, recipient) = addresses(&request.sender, &request.recipient)?;
-    let others = came.into_iter().flat_map(|other| other.refusals);
-    refusals.extend(others.filter(|other| {
-        let names = [&other.sender, &other.recipient, &other.helo, &other.user, &other.connector, &other.client_ip];
-        words.are_in(names)
-            && sender.as_ref().is_none_or(|wanted| wanted.means(&other.sender))
-            && recipient.as_ref().is_none_or(|wanted| wanted.means(&other.recipient))
-    }));
     refusals.sort_by(|a, b| b.time.cmp(&a.time));
     let next = page.cut(&mut refusals, |refusal| &refusal.time);
     let v1::UsageScope { unreachable, gaps, .. } = reading.scope(&[Kind::REFUSAL], &period);

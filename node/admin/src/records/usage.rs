@@ -6,7 +6,7 @@ use std::sync::Arc;
 use posthouse_core::records::usage::{Usage, UsageKey, read_leniencies};
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::problem::code;
-use posthouse_proto::{rpc, v1};
+use posthouse_proto::v1;
 use posthouse_runtime::clock::rfc3339;
 use posthouse_storage::journal::Kind;
 use tonic::Status;
@@ -25,43 +25,22 @@ pub(crate) struct Known {
     pub(crate) scope: v1::UsageScope,
 }
 
-/// The usage on all nodes. Older nodes in `without` are not asked.
-async fn gather(context: &Context, keys: &[UsageKey], without: &[String]) -> Known {
-    read_keys(Reading::begin(context, false).await, keys, without).await
+/// The usage on all nodes.
+async fn gather(context: &Context, keys: &[UsageKey]) -> Known {
+    read_keys(Reading::begin(context, false).await, keys).await
 }
 
-async fn read_keys(mut reading: Reading<'_>, keys: &[UsageKey], without: &[String]) -> Known {
+async fn read_keys(mut reading: Reading<'_>, keys: &[UsageKey]) -> Known {
     let (wanted, only) = (keys.to_vec(), reading.only.clone());
     let mut usages: Vec<_> =
         reading.read(move |store| wanted.iter().map(|key| key.read(store, only.as_deref())).collect()).await;
     usages.resize(keys.len(), None);
-    let mut request = v1::ReadUsageRequest { this_node_only: true, ..v1::ReadUsageRequest::default() };
-    for key in keys {
-        match key {
-            UsageKey::Connector(name) => request.connectors.push(name.to_string()),
-            UsageKey::Range(connector, range) => {
-                request.ranges.push(v1::UsedRange { connector: connector.to_string(), range: range.to_string() });
-            }
-            UsageKey::Credential(user) => request.credentials.push(user.to_string()),
-            // Not requested by key: [`leniencies`] returns all of them.
-            UsageKey::Leniency(..) => {}
-        }
-    }
-    let asked = &request;
-    for other in reading.ask_older(&[], without, rpc::ReadUsage, asked).await {
-        for row in other.rows {
-            if let Some(known) = usages.get_mut(row.index as usize) {
-                Usage::new(row.first_ms, row.last_ms, row.count).add_to(known);
-            }
-        }
-        reading.note_older(other.usage.as_ref());
-    }
     Known { usages, scope: reading.scope(&[Kind::USAGE], &(0..i64::MAX)) }
 }
 
 /// Returns usage as recorded by this node, or by all nodes.
 pub(crate) async fn read(context: &Arc<Context>, request: v1::ReadUsageRequest) -> Result<v1::ReadUsageReply, Status> {
-    let v1::ReadUsageRequest { this_node_only, connectors, ranges, credentials, without } = request;
+    let v1::ReadUsageRequest { this_node_only, connectors, ranges, credentials, .. } = request;
     let count = connectors.len() + ranges.len() + credentials.len();
     if count > ASKED_MAX {
         let cause = format!("{count} were given; the limit is {ASKED_MAX}");
@@ -77,7 +56,7 @@ pub(crate) async fn read(context: &Arc<Context>, request: v1::ReadUsageRequest) 
     });
     let credentials = credentials.into_iter().map(|user| Ok(UsageKey::Credential(user.into())));
     let keys: Vec<UsageKey> = connectors.chain(ranges).chain(credentials).collect::<Result<_, Status>>()?;
-    let Known { usages, scope } = read_keys(Reading::begin(context, this_node_only).await, &keys, &without).await;
+    let Known { usages, scope } = read_keys(Reading::begin(context, this_node_only).await, &keys).await;
     let rows = (0..).zip(usages).filter_map(|(index, usage)| {
         let usage = usage?;
         Some(v1::UsageRow { index, first_ms: usage.first_ms(), last_ms: usage.last_ms(), count: usage.count })
@@ -105,13 +84,6 @@ pub(crate) async fn leniencies(
         {
             add((connector.to_string(), leniency.as_str().to_owned(), source.to_string()), usage);
         }
-    }
-    let asked = &v1::ListLenienciesRequest { this_node_only: true, ..request.clone() };
-    for other in reading.ask_older(&[], &[], rpc::ListLeniencies, asked).await {
-        for used in other.uses {
-            add((used.connector, used.leniency, used.device), Usage::new(used.first_ms, used.last_ms, used.count));
-        }
-        reading.note_older(other.usage.as_ref());
     }
     let mut uses: Vec<v1::LeniencyUse> = known
         .into_iter()
@@ -146,7 +118,7 @@ fn words(usage: Option<Usage>) -> (String, String, u64) {
 /// Adds usage to connectors.
 pub(crate) async fn of_connectors(context: &Arc<Context>, connectors: &mut [v1::Connector]) -> v1::UsageScope {
     let keys: Vec<_> = connectors.iter().map(|found| UsageKey::Connector(found.name.as_str().into())).collect();
-    let Known { usages, scope } = gather(context, &keys, &[]).await;
+    let Known { usages, scope } = gather(context, &keys).await;
     for (found, usage) in connectors.iter_mut().zip(usages) {
         (found.first_seen, found.last_seen, found.hits) = words(usage);
     }
@@ -156,7 +128,7 @@ pub(crate) async fn of_connectors(context: &Arc<Context>, connectors: &mut [v1::
 /// Adds usage to credentials.
 pub(crate) async fn of_credentials(context: &Arc<Context>, credentials: &mut [v1::Credential]) -> v1::UsageScope {
     let keys: Vec<_> = credentials.iter().map(|found| UsageKey::Credential(found.user.as_str().into())).collect();
-    let Known { usages, scope } = gather(context, &keys, &[]).await;
+    let Known { usages, scope } = gather(context, &keys).await;
     for (found, usage) in credentials.iter_mut().zip(usages) {
         (found.first_seen, found.last_seen, found.count) = words(usage);
     }
@@ -167,14 +139,13 @@ pub(crate) async fn of_credentials(context: &Arc<Context>, credentials: &mut [v1
 pub(crate) async fn of_entries(
     context: &Arc<Context>,
     entries: &mut [v1::AllowlistEntry],
-    without: &[String],
 ) -> Result<v1::UsageScope, Status> {
     let keys = entries.iter().map(|entry| {
         let range = entry.range.parse::<RemoteIpRange>();
         range.map(|range| UsageKey::Range(entry.connector.as_str().into(), range))
     });
     let keys: Vec<_> = keys.collect::<Result<_, _>>().map_err(|error| crate::problem::internal("a range", error))?;
-    let Known { usages, scope } = gather(context, &keys, without).await;
+    let Known { usages, scope } = gather(context, &keys).await;
     for (entry, usage) in entries.iter_mut().zip(usages) {
         (entry.first_seen, entry.last_seen, entry.count) = words(usage);
     }

@@ -47,7 +47,7 @@ pub(crate) async fn allowlist_entries(
 ) -> Result<v1::ListAllowlistEntriesReply, Status> {
     let mut reply = list(&context.view(), request)?;
     if request.with_usage {
-        reply.usage = Some(crate::records::usage::of_entries(context, &mut reply.entries, &request.without).await?);
+        reply.usage = Some(crate::records::usage::of_entries(context, &mut reply.entries).await?);
     }
     Ok(reply)
 }

@@ -166,10 +166,7 @@ fn add_other_node(reply: &mut v1::TestRouteReply, mut other: v1::TestRouteReply)
         reply.is_returned = other.is_returned;
         reply.verdict = format!("on {}, it {}", other.node, other.verdict);
     }
-    // A node before 0.5.0 only connects.
-    let detail = if other.deliverable { other.connected } else { other.verdict };
-    let older = v1::TestResult { node: other.node, ok: other.deliverable, detail, ..Default::default() };
-    reply.results.push(other.results.pop().unwrap_or(older));
+    reply.results.extend(other.results.pop());
 }
 
 /// The result of this node.

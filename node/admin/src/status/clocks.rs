@@ -36,10 +36,7 @@ pub async fn watch(context: Arc<Context>) {
         let answers = futures_util::future::join_all(members.iter().map(|member| ask(&context, member))).await;
         for (answer, at_ms) in answers.into_iter().flatten() {
             has_answer = true;
-            // Version 0.1.0 does not tell its time.
-            if answer.clock_ms != 0 {
-                offsets.insert(answer.id, (Instant::now(), answer.clock_ms.saturating_sub_unsigned(at_ms)));
-            }
+            offsets.insert(answer.id, (Instant::now(), answer.clock_ms.saturating_sub_unsigned(at_ms)));
         }
         offsets.retain(|id, (at, _)| at.elapsed() < ANSWER_COUNTS && members.iter().any(|member| member.id == *id));
         let is_known = has_answer || members.is_empty() || began.elapsed() >= ANSWER_COUNTS;

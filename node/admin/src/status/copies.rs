@@ -163,7 +163,6 @@ fn copies_to_move(
     answers: &[Option<v1::MemberStatusReply>],
 ) -> Vec<String> {
     let moves = |(primary, answer): &(&v1::Member, &Option<v1::MemberStatusReply>)| {
-        // Older versions keep a drained shadow, and report no facts about mail.
         let is_able = answer.as_ref().and_then(|one| one.mail.as_ref()).is_some_and(|mail| mail.disk_fault.is_empty());
         let is_held = state.shadow_assignment(primary.id).is_some_and(|one| one.holders().any(|id| id == holder.id));
         let can_take = |other: &v1::Member| other.id != primary.id && other.state() == NodeState::Active && other.ready;

@@ -49,12 +49,7 @@ fn unconfigured() -> Warning {
 }
 
 fn disk(name: &str, answer: &v1::MemberStatusReply) -> Option<Warning> {
-    // Older versions only have it as the reason why they are not ready.
-    let fault = answer
-        .mail
-        .as_ref()
-        .map_or_else(|| answer.reason.strip_prefix("spool: "), |mail| Some(mail.disk_fault.as_str()));
-    let fault = fault.filter(|fault| !fault.is_empty())?;
+    let fault = Some(answer.mail.as_ref()?.disk_fault.as_str()).filter(|fault| !fault.is_empty())?;
     let risk = mail_risk(WarningKind::Disk, format!("the disk of {name} hangs or has failed"), fault)
         .about("node", name)
         .messages(answer.queued)

@@ -102,7 +102,7 @@ pub(crate) async fn survey(
             kept: answered.mail.as_ref().map_or(0, |mail| mail.kept),
             held: answered.mail.as_ref().map_or(0, |mail| mail.held),
             voter,
-            level: if answer.is_some() { answered.level.max(1) } else { 0 },
+            level: answered.level,
             labels: member.labels.clone().into_iter().collect(),
             weight: member.weight,
             refused_fronts: answered.mail.map(|mail| mail.refused_fronts).unwrap_or_default(),

@@ -28,8 +28,7 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
         if messages == 0 {
             continue;
         }
-        // Older versions may not tell for how long they run.
-        let has_started = |mail: &v1::MailFacts| mail.flow.is_some() && mail.listens_secs < FINDS_LEADER_SECS;
+        let has_started = |mail: &v1::MailFacts| mail.listens_secs < FINDS_LEADER_SECS;
         if survey.has_quorum() && answer.mail.as_ref().is_some_and(has_started) {
             let summary = format!("{} has just started", member.name);
             let cause = "it does not know yet whether another node has taken its messages over";

@@ -45,9 +45,8 @@ struct OnNode<'a> {
 
 /// The risks and warnings of all routes, and of the members whose mail is not counted.
 pub(super) fn risks(survey: &Survey<'_>, causes: &[Warning], now_ms: i64) -> Vec<Warning> {
-    let uncounted = v1::RouteFlow::default();
     let mut found: Vec<Warning> = survey.answered().filter_map(|(member, answer)| unknown(member, answer)).collect();
-    for route in routes(survey, &uncounted) {
+    for route in routes(survey) {
         let waits = route.waits(survey, causes, now_ms);
         let late = if waits.is_empty() { route.is_late() } else { None };
         found.extend(waits.into_iter().chain(route.fails()).chain(late));
@@ -73,17 +72,15 @@ pub(super) fn last_errors(survey: &Survey<'_>) -> BTreeMap<String, i64> {
 
 /// The routes with a mail risk.
 pub(super) fn stopped_routes(survey: &Survey<'_>, now_ms: i64) -> Vec<String> {
-    let uncounted = v1::RouteFlow::default();
     let has_risk = |route: &Route<'_>| !route.waits(survey, &[], now_ms).is_empty() || route.fails().is_some();
-    routes(survey, &uncounted).into_iter().filter(has_risk).map(|route| route.name.to_owned()).collect()
+    routes(survey).into_iter().filter(has_risk).map(|route| route.name.to_owned()).collect()
 }
 
-/// `uncounted` stands for the counts of members before 0.5.0.
-fn routes<'a>(survey: &'a Survey<'_>, uncounted: &'a v1::RouteFlow) -> Vec<Route<'a>> {
+fn routes<'a>(survey: &'a Survey<'_>) -> Vec<Route<'a>> {
     let mut routes = BTreeMap::<&str, Vec<OnNode<'_>>>::new();
     for (member, answer) in survey.answered() {
         for trouble in answer.mail.iter().flat_map(|mail| &mail.routes) {
-            let flow = trouble.flow.as_ref().unwrap_or(uncounted);
+            let Some(flow) = &trouble.flow else { continue };
             routes.entry(&trouble.route).or_default().push(OnNode { node: &member.name, trouble, flow });
         }
     }
@@ -94,15 +91,11 @@ fn routes<'a>(survey: &'a Survey<'_>, uncounted: &'a v1::RouteFlow) -> Vec<Route
     routes.into_iter().map(|(name, nodes)| Route { name, nodes, domains: domains(name) }).collect()
 }
 
-/// What could not be counted is not healthy. An older member gets only a warning, so that its upgrade can go on.
+/// What could not be counted is not healthy.
 fn unknown(member: &v1::Member, answer: &v1::MemberStatusReply) -> Option<Warning> {
     let name = &member.name;
-    let Some((mail, flow)) = answer.mail.as_ref().and_then(|mail| Some((mail, mail.flow.as_ref()?))) else {
-        let summary = format!("{name} has {} in its queue", count(answer.queued));
-        let warning =
-            Warning::new(WarningKind::Waiting, summary).because("its version does not tell whether mail leaves");
-        return (answer.queued > 0).then(|| warning.remedy("", command!("posthousectl queue shape")));
-    };
+    let mail = answer.mail.as_ref()?;
+    let flow = mail.flow.as_ref()?;
     let cause = match flow.counted_secs_ago {
         None if mail.listens_secs >= FIRST_COUNT_SECS_MAX => "it is still reading its queue".to_owned(),
         Some(secs) if secs >= COUNTED_SECS_MAX => format!("it last counted its queue {} ago", lasting(secs)),

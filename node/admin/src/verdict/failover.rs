@@ -108,7 +108,7 @@ fn standbys(status: &v1::ClusterStatusReply) -> Vec<(&v1::Front, Standby)> {
 fn standby(front: &v1::Front) -> Standby {
     let Some(report) = &front.report else { return Standby::Silent };
     match report.has_keepalived {
-        // An older version cannot tell.
+        // A front before 0.5.0 cannot tell. It serves on while all nodes are upgraded together.
         None => Standby::Able,
         Some(false) if report.has_no_virtual_ip || !report.is_for_virtual_ip && !report.follows_peers => Standby::Apart,
         _ if report.draining => Standby::Drained,

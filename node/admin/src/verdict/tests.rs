@@ -133,8 +133,6 @@ fn what_is_not_counted_is_not_healthy() {
         [None, Some(60), Some(10)].map(|ago| judged(vec![counted(ago)]).word.as_str()),
         ["at_risk", "at_risk", "quiet"]
     );
-    let older = judged(vec![v1::MailFacts::default()]);
-    assert_eq!((older.word.as_str(), older.found[0].kind), ("quiet", WarningKind::Waiting), "its upgrade must go on");
 }
 
 #[test]

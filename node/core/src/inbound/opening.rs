@@ -69,7 +69,6 @@ pub(super) fn session_config(shared: &Shared, opened: &Opened, has_certificate: 
     let mut config = SessionConfig::new(fqdn, opened.source);
     config.session_id.clone_from(&opened.session_id);
     let view = shared.view();
-    // Version 0.1.0, to which a node can go back until level 2, would send such a message in clear text.
     config.offer.require_tls = view.state.has(Feature::RequireTls);
     if let Some(domain) = view.state.default_domain(&opened.connector).map(str::to_owned) {
         (config.default_domain, config.completes_recipients) = (domain, true);

@@ -278,7 +278,7 @@ impl Round<'_> {
                     shared.deps.queue.report_damaged(id).await?;
                 }
             }
-            // A primary of version 0.2.0 sends a copy again only when it compares.
+            // A comparison makes the primary send a damaged copy again.
             Verdict::Wait if !own.standing.is_whole && own.standing.claim != Claim::Owns => {
                 if self.hopeless_since.insert(id, Instant::now()).is_none() {
                     self.compare_later(own.standing.claim);
@@ -298,12 +298,11 @@ impl Round<'_> {
     /// Queues the best record of a message, unless it may have ended without any member knowing of it.
     async fn adoption(&self, own: &Own, answers: &[Answer]) -> Result<Disposal, CallError> {
         let key = best_record(own);
-        let mut tracked_from = answers.iter().filter_map(|answer| answer.tracked_from).max();
+        let mut tracked_from = answers.iter().map(|answer| answer.tracked_from).max();
         // A message of this machine has not ended here, however old it is.
         if matches!(key, RecordKey::Copy(owner) if !owner.is_brought() && owner.node_id != self.shared.node_id()) {
             let own = self.shared.deps.spool.copies().tracked_from().await?;
-            let are_known = answers.iter().all(|answer| answer.tracked_from.is_some());
-            tracked_from = tracked_from.max(Some(if are_known { own } else { MessageId(u64::MAX) }));
+            tracked_from = tracked_from.max(Some(own));
         } else if own.standing.wants_copy {
             // But it may have ended on the disk that this machine had meanwhile.
             tracked_from = tracked_from.max(Some(self.shared.deps.spool.copies().displaced_at().await?));
@@ -397,7 +396,7 @@ fn named(all_own: &[Own], answers: &[Answer]) -> BTreeSet<u64> {
 
 /// Whether an answer can be part of a receipt for a message that has not ended.
 fn vouches(answer: &Standing) -> bool {
-    answer.claim == Claim::Owns && answer.is_whole || answer.claim == Claim::Known
+    answer.claim == Claim::Owns && answer.is_whole
 }
 
 /// Deletes tombstones once no member has a record that could need them.

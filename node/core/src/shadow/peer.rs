@@ -60,7 +60,7 @@ impl Shared {
         within(ANSWER_MAX, peer.client.find_messages(FindMessagesRequest::default())).await.is_ok()
     }
 
-    /// Whether a member answers now, and has room for so many bytes of copies. Versions before 0.5.0 do not tell.
+    /// Whether a member answers now, and has room for so many bytes of copies.
     pub(super) async fn has_room_for(&self, id: u64, bytes: u64) -> bool {
         let Some(mut peer) = self.peer(id) else { return false };
         let request = FindMessagesRequest { room_for_bytes: bytes, ..Default::default() };

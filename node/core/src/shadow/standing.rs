@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use posthouse_policy::shadow::{Claim, Replacements, Standing, assignment_digest, deliverer_of};
-use posthouse_policy::state::{ClusterState, Feature};
+use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1 as pb;
 use posthouse_storage::spool::{Examined, FoundRecord, MessageFate, MessageId, RecordKey, SpoolError};
 
@@ -39,8 +39,8 @@ pub(super) struct Answer {
     /// Whether it was given under the assignments of the question.
     pub(super) is_current: bool,
     pub(super) is_settled: bool,
-    /// Below this id the member cannot know of an end. `None`: a member of version 0.2.0, which does not tell.
-    pub(super) tracked_from: Option<MessageId>,
+    /// Below this id the member cannot know of an end.
+    pub(super) tracked_from: MessageId,
 }
 
 impl Answer {
@@ -187,15 +187,9 @@ impl Shared {
     pub(super) async fn answer(&self, request: pb::FindMessagesRequest) -> Result<pb::FindMessagesReply, SpoolError> {
         let state = &self.deps.raft.current_view().state;
         let own = self.examine(state, request.ids.into_iter().map(MessageId).collect(), request.reads_back).await;
-        // A member of version 0.2.0 deletes what is known here.
-        let is_known = |one: &&Own| match one.standing.claim {
-            Claim::Nothing | Claim::Leftover | Claim::Parked => false,
-            _ => one.found.fate != MessageFate::Damaged,
-        };
         let assignments = assignment_digest(state);
         let tracked_from = self.deps.spool.copies().tracked_from().await?.0;
         Ok(pb::FindMessagesReply {
-            known: own.iter().filter(is_known).map(|one| one.found.id.0).collect(),
             assignments: Some(assignments),
             standings: own.iter().map(|one| wire::standing(&one.standing, &one.found.replacements)).collect(),
             is_settled: self.leftovers().settled_under == Some(assignments),
@@ -240,23 +234,14 @@ pub(super) async fn ask(
     let ask_one = async |peer: &mut Peer| {
         let (node, reply) =
             (peer.id, within(time_max, peer.client.find_messages(request.clone())).await.ok()?.into_inner());
-        let known = |id: &MessageId| Standing {
-            node,
-            claim: if reply.known.contains(&id.0) { Claim::Known } else { Claim::Nothing },
-            ..Standing::default()
-        };
-        let standings: Vec<Standing> = match reply.assignments {
-            Some(_) => reply.standings.iter().map(|one| wire::read_standing(node, one)).collect(),
-            None if !state.has(Feature::Receipts) => ids.iter().map(known).collect(),
-            None => return None,
-        };
+        let standings: Vec<Standing> = reply.standings.iter().map(|one| wire::read_standing(node, one)).collect();
         let named = |index: usize| reply.standings.get(index).map(|one| one.replacements.clone()).unwrap_or_default();
         (standings.len() == ids.len()).then(|| Answer {
             standings,
             replacements: (0..ids.len()).map(named).collect(),
-            is_current: reply.assignments.is_none_or(|digest| digest == assignment_digest(state)),
-            is_settled: reply.is_settled || reply.assignments.is_none(),
-            tracked_from: reply.assignments.map(|_| MessageId(reply.tracked_from)),
+            is_current: reply.assignments == Some(assignment_digest(state)),
+            is_settled: reply.is_settled,
+            tracked_from: MessageId(reply.tracked_from),
         })
     };
     let mut calls = Vec::new();

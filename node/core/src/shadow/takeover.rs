@@ -299,7 +299,7 @@ impl Shared {
             if has_shadow { self.is_complete(state) } else { !wants_copies(state) || state.members.len() < 2 };
         let (mut is_everything, quarantined) = (true, self.deps.spool.stats().quarantined);
         for &holder in takeover.other_holders.iter().filter(|holder| **holder != self.node_id()) {
-            // Holders of version 0.2.0 delete what they have after the takeover, so damaged messages are fetched first.
+            // A holder is asked again when more messages here have turned out to be damaged.
             let key = (primary, ended, holder);
             if progress.collected.get(&key).is_some_and(|before| *before >= quarantined) {
                 continue;

@@ -92,7 +92,7 @@ pub(super) fn read_part(part: pb::CopyPart) -> CopyPart {
 pub(super) fn standing(standing: &Standing, replacements: &[MessageId]) -> pb::MessageStanding {
     let Standing { claim, is_whole, checksum, events, wants_copy, .. } = *standing;
     let (claim, deliverer) = match claim {
-        Claim::Nothing | Claim::Known => (WireClaim::Nothing, 0),
+        Claim::Nothing => (WireClaim::Nothing, 0),
         Claim::Ended => (WireClaim::Ended, 0),
         Claim::Ending | Claim::Unreported => (WireClaim::Ending, 0),
         Claim::Owns => (WireClaim::Owns, 0),

@@ -37,7 +37,7 @@ pub fn objects_of(listed: Listed) -> Objects {
 }
 
 fn facts(entry: AllowlistEntry) -> RangeFacts {
-    // Version 0.1.0 shows a cleared text as a space.
+    // Version 0.1.0 stored a cleared text as a space.
     let text = |text: String| text.trim().to_owned();
     let expires = entry.expires_at.and_then(|at| at.parse().ok());
     RangeFacts { note: text(entry.note), owner: text(entry.owner), ticket: text(entry.ticket), expires }

@@ -55,16 +55,10 @@ impl Warning {
         Self::new(WarningKind::GuardOverridden, "open-relay guard overridden").because(refusal.to_string())
     }
 
-    /// The warning in a sentence of version 0.3.0 or older, which sent no fields. No part of it counts as a command.
+    /// A remark with the words of a warning. No part of them counts as a command.
     #[must_use]
-    pub fn of_release(sentence: &str) -> Self {
-        let kind = match sentence {
-            _ if sentence.starts_with("open-relay guard overridden") => WarningKind::GuardOverridden,
-            _ if sentence.starts_with("no user with the role admin is left") => WarningKind::NoAdmin,
-            _ if sentence.ends_with("only the fields given were changed") => WarningKind::ListedAlready,
-            _ => WarningKind::Remark,
-        };
-        Self::new(kind, sentence.replace(SEPARATOR, ": "))
+    pub fn of_sentence(sentence: &str) -> Self {
+        Self::remark(sentence.replace(SEPARATOR, ": "))
     }
 
     /// Names the object.
@@ -213,19 +207,6 @@ mod tests {
             key(WarningKind::Waiting, "next_hop", "a.example"),
             key(WarningKind::Waiting, "next_hop", "b.example")
         );
-    }
-
-    #[test]
-    fn sentences_of_0_3_0_keep_their_kind() {
-        for (sentence, kind) in [
-            ("open-relay guard overridden: 65536 addresses may relay", WarningKind::GuardOverridden),
-            ("no user with the role admin is left: only root on a node can add one", WarningKind::NoAdmin),
-            ("10.0.0.1 was listed already; only the fields given were changed", WarningKind::ListedAlready),
-            ("1 message waits for mx.example: no   touch made", WarningKind::Remark),
-        ] {
-            let warning = Warning::of_release(sentence);
-            assert_eq!((warning.kind, warning.remedies.len()), (kind, 0), "{sentence}");
-        }
     }
 
     #[test]

@@ -24,8 +24,6 @@ pub enum Claim {
     /// The same, and the member does not queue it: it waits for an administrator, or the disk has failed. Also stands
     /// for any role under other assignments.
     Parked,
-    /// A member of version 0.2.0 has it or has finished it, and tells no more.
-    Known,
 }
 
 /// One member's answer about one message.
@@ -89,7 +87,7 @@ pub fn judge(own: &Standing, has_leftover: bool, others: &[Standing], are_all: b
     let owner = whole(Claim::Owns);
     let is_safe =
         |owner: &Standing| owner.node == own.node || !owner.wants_copy || whole(Claim::Shadows(owner.node)).is_some();
-    if has_leftover && (owner.is_some_and(is_safe) || any(Claim::Known)) {
+    if has_leftover && owner.is_some_and(is_safe) {
         return Verdict::Delete(Receipt::Whole);
     }
     // A failed disk comes last: it may fail each time that it is read for a fetch.
@@ -98,7 +96,7 @@ pub fn judge(own: &Standing, has_leftover: bool, others: &[Standing], are_all: b
         Some(source) if is_listed(own) && !own.is_whole => return Verdict::MendFrom(source.node),
         Some(_) if owner.is_some() || is_listed(own) => return Verdict::Rest,
         _ if own.claim == Claim::Parked => return Verdict::Rest,
-        _ if !are_all || any(Claim::Ending) || any(Claim::Known) => return Verdict::Wait,
+        _ if !are_all || any(Claim::Ending) => return Verdict::Wait,
         Some(_) if all().any(is_listed) => return Verdict::Wait,
         None if own.claim == Claim::Owns => return Verdict::BeyondRepair,
         None if any(Claim::Owns) => return Verdict::Wait,
@@ -116,7 +114,7 @@ pub fn judge(own: &Standing, has_leftover: bool, others: &[Standing], are_all: b
 
 #[cfg(test)]
 mod tests {
-    use super::Claim::{Ended, Ending, Keeps, Known, Leftover, Nothing, Owns, Parked, Shadows, Unreported};
+    use super::Claim::{Ended, Ending, Keeps, Leftover, Nothing, Owns, Parked, Shadows, Unreported};
     use super::Verdict::{Adopt, BeyondRepair, Delete, MendFrom, Park, Rest, Wait};
     use super::*;
 
@@ -135,7 +133,6 @@ mod tests {
             (vec![owner, shadow], false, Delete(Receipt::Whole)),
             (vec![Standing { wants_copy: false, ..owner }], false, Delete(Receipt::Whole)),
             (vec![damaged(1, Ended)], false, Delete(Receipt::Ended)),
-            (vec![damaged(1, Known)], false, Delete(Receipt::Whole)),
             (vec![owner], true, Rest),
             (vec![owner, damaged(3, Shadows(1))], true, Rest),
             (vec![owner, whole(3, Shadows(4))], true, Rest),
@@ -176,7 +173,6 @@ mod tests {
             (Owns, vec![whole(1, Parked), whole(3, Leftover)], false, MendFrom(3)),
             (Shadows(1), vec![whole(1, Owns)], false, MendFrom(1)),
             (Owns, vec![damaged(3, Shadows(2))], false, Wait),
-            (Owns, vec![damaged(3, Known)], true, Wait),
             (Owns, vec![damaged(3, Shadows(2))], true, BeyondRepair),
             (Shadows(1), vec![damaged(1, Owns)], true, Wait),
             (Shadows(1), vec![damaged(1, Nothing)], true, Adopt),

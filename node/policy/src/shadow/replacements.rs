@@ -24,7 +24,7 @@ impl Replacements {
             let is_shadowed =
                 |owner: &Standing| direct().any(|one| one.claim == Claim::Shadows(owner.node) && one.is_whole);
             let proves = |one: &Standing| match one.claim {
-                Claim::Ended | Claim::Known => true,
+                Claim::Ended => true,
                 _ if !one.is_whole => false,
                 // A deletion on this disk takes no disk away from the message.
                 _ if one.node == own => true,

@@ -14,8 +14,6 @@ pub struct Evidence {
     pub messages: u64,
     /// The part of `messages` that was accepted with `--shadow off`.
     pub uncopied: u64,
-    /// It is too old to tell that part.
-    pub counts_no_uncopied: bool,
     /// Copies of other nodes' messages, and leftovers.
     pub copies: u64,
     pub quarantined: u64,
@@ -156,8 +154,7 @@ impl Inquiry<'_> {
         let is_active = self.state.members.get(&id).is_some_and(|own| own.value.state == MemberState::Active);
         let mut connectors = self.state.connectors.values().map(|found| &found.value).filter(|one| one.enabled);
         let accepts_uncopied = connectors.any(|one| one.shadow == ShadowPolicy::Off || !makes_copies(self.state, id));
-        let are_all_uncopied = !makes_copies(self.state, id) || own.counts_no_uncopied;
-        let uncopied = if are_all_uncopied { own.messages } else { own.uncopied };
+        let uncopied = if makes_copies(self.state, id) { own.uncopied } else { own.messages };
         if uncopied > 0 {
             found.push(Obstacle::Uncopied(id, uncopied));
         } else if accepts_uncopied && (is_active || own.has_sessions) && !own.has_disk_fault {
@@ -257,8 +254,7 @@ impl Inquiry<'_> {
     fn lack_of_copies(&self, id: u64, answer: &Evidence) -> Option<Obstacle> {
         let has_lost_holder = self.state.shadow_assignment(id).is_some_and(|found| found.lost_holder.is_some());
         // A message keeps the copies that it was accepted with, whatever connectors want now.
-        let has_copied =
-            self.state.members.len() > 1 && !answer.counts_no_uncopied && answer.messages > answer.uncopied;
+        let has_copied = self.state.members.len() > 1 && answer.messages > answer.uncopied;
         if !(makes_copies(self.state, id) || has_copied) || answer.is_complete && !has_lost_holder {
             return None;
         }
@@ -410,7 +406,6 @@ mod tests {
         let mut state = ring(3);
         let inquiry = with(&state, 1, |one| (one.uncopied, one.quarantined) = (2, 1));
         assert_eq!((inquiry.to_stop(1), inquiry.to_destroy(1)), (vec![], vec![Uncopied(1, 2), Quarantined(1)]));
-        assert_eq!(with(&state, 1, |one| one.counts_no_uncopied = true).to_destroy(1), [Uncopied(1, 5)]);
         policy(&mut state, ShadowPolicy::Off);
         assert_eq!(whole(&state).to_destroy(1), [AcceptsUncopied(1)]);
         drain(&mut state, 1, MemberState::Draining);

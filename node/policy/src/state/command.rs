@@ -464,10 +464,10 @@ pub enum Outcome {
     Applied {
         /// False if there was nothing to change; then nothing was written.
         changed: bool,
-        /// Warnings for the administrator, as the sentences that nodes of 0.3.0 send and read.
+        /// Warnings for the administrator, as sentences.
         #[serde(default)]
         warnings: Vec<String>,
-        /// The same as fields. [`Outcome::warnings`] reads both.
+        /// The same as fields.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         warning_details: Vec<Warning>,
         /// The first addresses that may relay because of this change.
@@ -487,13 +487,10 @@ impl Outcome {
         Self::Applied { changed, warnings, warning_details: details, gains, assigned }
     }
 
-    /// The warnings about the change, also from a leader of an older version.
+    /// The warnings about the change.
     #[must_use]
     pub fn warnings(&self) -> Vec<Warning> {
         match self {
-            Self::Applied { warnings, warning_details, .. } if warning_details.is_empty() => {
-                warnings.iter().map(|sentence| Warning::of_release(sentence)).collect()
-            }
             Self::Applied { warning_details, .. } => warning_details.clone(),
             Self::Refused(_) => Vec::new(),
         }

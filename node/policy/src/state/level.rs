@@ -38,8 +38,6 @@ pub enum Feature {
     RequireTls,
     /// People sign in to the console.
     SignIns,
-    /// Every member deletes a copy only on a receipt for its message.
-    Receipts,
     /// Failed messages are kept.
     KeptMessages,
     /// The state keeps the names of removed machines.
@@ -69,8 +67,6 @@ pub enum Feature {
     KeptLabels,
     /// Searches are a kind of record of their own. Older nodes would neither show nor delete that kind.
     SearchRecords,
-    /// Every node looks for the words of a search one by one. An older node takes them for one phrase.
-    SearchWords,
 }
 
 impl Feature {
@@ -87,7 +83,7 @@ impl Feature {
             | Self::ReplacedObjects
             | Self::TlsOnConnect
             | Self::RequireTls => 2,
-            Self::SignIns | Self::Receipts | Self::KeptMessages | Self::RemovedNames | Self::NotedRisks => 3,
+            Self::SignIns | Self::KeptMessages | Self::RemovedNames | Self::NotedRisks => 3,
             Self::Losses
             | Self::Journals
             | Self::MessageFilters
@@ -95,7 +91,7 @@ impl Feature {
             | Self::SharedLockouts
             | Self::WithdrawnRoles
             | Self::NotedDisabling => 4,
-            Self::Lineages | Self::LossSearch | Self::KeptLabels | Self::SearchRecords | Self::SearchWords => 5,
+            Self::Lineages | Self::LossSearch | Self::KeptLabels | Self::SearchRecords => 5,
         }
     }
 

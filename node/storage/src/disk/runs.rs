@@ -4,8 +4,7 @@
 //! the last runs. A [`Mark`] names a run, and how far the database was synced in it. Other members keep the newest mark
 //! that they were told. A database that lacks one of its own marks has gone back in time.
 //!
-//! A mark never exceeds what was synced, so a kill or a power cut takes none back. Versions before 0.5.0 ignore the
-//! file; what they write counts for the run before.
+//! A mark never exceeds what was synced, so a kill or a power cut takes none back.
 
 use std::io;
 use std::path::Path;

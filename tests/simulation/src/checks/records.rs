@@ -313,7 +313,7 @@ fn once(answer: &Answer) {
     }
 }
 
-/// The check *once*, for a node of version 0.3.0, which adds the answers of all nodes.
+/// The check *once*, for a caller that adds the answers of all nodes.
 async fn parts_add_up(world: &World, members: &[&Host], answer: &Answer) {
     let mut sent = 0;
     for host in members {

@@ -108,7 +108,7 @@ impl Trial {
                 }
             }
             @if !self.reply.warnings.is_empty() { ul.checks { @for warning in &self.reply.warnings {
-                (check(Tone::Warning, &sentence(&Warning::of_release(warning).text())))
+                (check(Tone::Warning, &sentence(&Warning::of_sentence(warning).text())))
             } } }
         }
     }

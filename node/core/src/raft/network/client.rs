@@ -29,7 +29,6 @@ use crate::raft::codec;
 use crate::raft::handle::RaftOptions;
 use crate::raft::staleness::StateStaleness;
 use crate::raft::types::{LogId, RaftNode, TypeConfig, Vote};
-use crate::raft_times::RaftTimes;
 use crate::tls::Dialer;
 
 /// Largest message between members: a replication message has about 1 MiB, or a single command.
@@ -38,9 +37,6 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
 pub(crate) const REMOVED_METADATA: &str = "posthouse-removed";
 /// Metadata key beside it if a newer member has the caller's name.
 pub(crate) const REPLACED_METADATA: &str = "posthouse-replaced";
-/// Stands for the term of a leader that accepts proposals for any term (older versions). No term is greater, so a
-/// proposal to such a leader never counts as lost.
-const ANY_TERM: u64 = u64::MAX;
 /// Deadline for a whole snapshot.
 pub(crate) const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(120);
 
@@ -128,9 +124,8 @@ impl Peers {
         self.needed_heartbeats.subscribe()
     }
 
-    /// A version before 0.5.0 names no interval, and by default calls an election after 250 ms of silence.
     fn note_needed_heartbeat(&self, id: u64, heartbeat_ms: u64) {
-        let needed = if heartbeat_ms == 0 { RaftTimes::SHORT.heartbeat } else { Duration::from_millis(heartbeat_ms) };
+        let needed = Duration::from_millis(heartbeat_ms);
         self.needed_heartbeats.send_if_modified(|all| all.insert(id, needed) != Some(needed));
     }
 
@@ -163,7 +158,7 @@ impl Peers {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// The term in which the member leads, if it answers that it does; [`ANY_TERM`] from older versions.
+    /// The term in which the member leads, if it answers that it does.
     pub(crate) async fn leads_in(&self, node: &RaftNode, id: u64, timeout: Duration) -> Option<u64> {
         let reply = self
             .status_of(self.client(id, node), timeout)
@@ -172,7 +167,7 @@ impl Peers {
         let reply = reply.ok()?;
         // A stopping member still reports itself as leader, but another `raft_state`.
         let leads = reply.id == id && reply.leader == Some(id) && reply.raft_state == "leader";
-        leads.then_some(reply.leads_in.unwrap_or(ANY_TERM))
+        if leads { reply.leads_in } else { None }
     }
 
     async fn status_of(
@@ -235,11 +230,6 @@ impl Peers {
                 self.round_trips().note(id, sent_at, Instant::now());
                 reply.granted
             }
-            // A version before 0.5.0 agrees unless its status shows a leader.
-            Err(status) if status.code() == tonic::Code::Unimplemented => {
-                let status = self.status_of(client, timeout).await;
-                !status.is_ok_and(|reply| !reply.leader_address.is_empty())
-            }
             Err(status) => {
                 self.read_refusal(Some(id), &status);
                 false
@@ -247,8 +237,7 @@ impl Peers {
         }
     }
 
-    /// Asks a member to call an election, because this leader of `term` stops. False if it does not, or is of an older
-    /// version.
+    /// Asks a member to call an election, because this leader of `term` stops. False if it does not.
     pub(in crate::raft) async fn ask_to_lead(
         &self,
         (id, node): (u64, &RaftNode),

@@ -78,8 +78,8 @@ impl Clones {
         seen.as_ref().filter(|(at, _)| at.elapsed() < SEEN_FOR).map(|(_, place)| place.clone()).unwrap_or_default()
     }
 
-    /// Whether this process gives way to the one that has answered at `address`. `None`: an older version, which never
-    /// gives way itself.
+    /// Whether this process gives way to the one that has answered at `address`. An answer without its process
+    /// outranks this process.
     fn gives_way(&self, address: &str, other: Option<&NodeProcess>) -> bool {
         other.is_none_or(|other| {
             other.token != self.own.token && (address == self.own.address || outranks(other, &self.own))

@@ -66,16 +66,13 @@ impl RaftHandle {
         let members = self.other_nodes();
         let known = members.iter().map(|(id, node)| (Some(*id), peers.address(*id, node), node.name.as_str()));
         let seeds = peers.seed_addresses().iter().filter(|_| with_seeds).map(|seed| (None, seed.clone(), ""));
-        let calls = known.chain(seeds).map(|(id, address, name)| async move {
-            let reply = peers.member_status(id, &address, name, DEADLINE).await?;
-            Some((address, reply))
-        });
+        let calls = known
+            .chain(seeds)
+            .map(|(id, address, name)| async move { peers.member_status(id, &address, name, DEADLINE).await });
         let mut answers = BTreeMap::new();
-        for (called, reply) in join_all(calls).await.into_iter().flatten() {
+        for reply in join_all(calls).await.into_iter().flatten() {
             let pb::MemberStatusReply { id, address, leader, leader_address, .. } = reply.clone();
             answers.insert(id, reply);
-            // Older versions do not report their own address.
-            let address = if address.is_empty() { called } else { address };
             self.note_address(id, &address);
             if let Some(leader) = leader.filter(|_| !leader_address.is_empty()) {
                 self.note_address(leader, &leader_address);

@@ -68,14 +68,11 @@ impl Journal {
                 .map(|replica| &replica.head)
                 .filter(|head| head.node == member.name && !head.is_import);
             let last = heads.max_by_key(|head| head.began_ms).filter(|head| head.node_id == member.id);
-            let (link, is_older) = (links.get(&member.name), has_no_journal(&member.version));
+            let link = links.get(&member.name);
             let tail = match link.filter(|link| link.answered >= question).map_or(LinkState::Silent, |link| link.state)
             {
                 LinkState::Current(id) => Tail::Current(id),
                 LinkState::Behind(cause) => Tail::Open(cause),
-                LinkState::Older => Tail::Open(GapCause::OlderVersion),
-                // The state learns late of an upgrade.
-                _ if is_older && last.is_none_or(|head| head.is_ended) => Tail::Open(GapCause::OlderVersion),
                 LinkState::Refused if last.is_some() => Tail::Open(GapCause::Stopped),
                 _ if last.is_some_and(|head| head.is_ended) => Tail::Open(GapCause::Stopped),
                 LinkState::Refused | LinkState::Silent => Tail::Open(GapCause::Silent),
@@ -143,8 +140,4 @@ impl Coverage {
         let Some(Tail::Current(id)) = self.members.get(node) else { return None };
         Some(self.replicas.get(id)?.head.complete_to_ms)
     }
-}
-
-fn has_no_journal(version: &str) -> bool {
-    ["0.1.", "0.2.", "0.3."].iter().any(|older| version.starts_with(older))
 }

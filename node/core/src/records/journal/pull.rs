@@ -14,7 +14,7 @@ use posthouse_storage::journal::{
     Deleted, Entry, GapCause, HOUR_MS, Head, JournalError, JournalId, JournalStore, Kind, Replica,
 };
 use tokio::time::{Instant, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{INTERVAL, Journal};
 use crate::member_calls::MemberChannel;
@@ -45,8 +45,6 @@ pub(super) enum LinkState {
     Current(JournalId),
     /// It answers, and this node lacks its newest records.
     Behind(GapCause),
-    /// Its version has no journal.
-    Older,
     /// Its machine answers that the process does not run.
     Refused,
     Silent,
@@ -198,7 +196,6 @@ impl Puller {
         let request = v1::PullRequest { source: self.source, seen: self.seen, wanted, write_first };
         let reply = match timeout(PULL_TIMEOUT, self.client.pull(request)).await {
             Ok(Ok(reply)) => reply.into_inner(),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => return LinkState::Older,
             Ok(Err(status)) if was_refused(&status) => return LinkState::Refused,
             Ok(Err(_)) | Err(_) => return LinkState::Silent,
         };

@@ -387,7 +387,7 @@ fn guard_ranges(
     ranges: &[RemoteIpRange],
 ) -> Result<Vec<Warning>, Refusal> {
     let limit = u128::from(state.settings.relay_addresses_max);
-    // Nodes of 0.1.0 do not refuse these, and all members of a cluster must decide alike.
+    // Version 0.1.0 did not refuse these, and its log must give the same state.
     let balancers = if state.has(Feature::BalancerGuard) { balancers(state) } else { Vec::new() };
     match connector::open_relay_guard(connector, ranges, &own_addresses(state), &balancers, limit) {
         Ok(()) => Ok(Vec::new()),

@@ -23,7 +23,7 @@ const CLUSTER_ID: &[u8] = b"cluster";
 const TAKEN_ALONE: &[u8] = b"taken alone";
 /// What a repair keeps.
 pub(super) const KEYS: [&[u8]; 5] = [EPOCH, HAD_COPIES, NODE_ID, CLUSTER_ID, TAKEN_ALONE];
-/// Keys that belong to one membership. Only version 0.2.0 writes the last two.
+/// Keys that belong to one membership. Only version 0.2.0 wrote the last two.
 const OF_ONE_MEMBERSHIP: [&[u8]; 5] = [EPOCH, HAD_COPIES, TAKEN_ALONE, b"offered", b"given"];
 /// The key of the spool's own id.
 const SPOOL_ID: &[u8] = b"id";

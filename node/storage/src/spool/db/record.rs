@@ -96,7 +96,7 @@ pub struct MessageRecord {
     /// `ENVID=` (RFC 3461 §4.4), decoded: the sender's name for the message in reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub envid: Option<String>,
-    /// What the sender demands of TLS. Nodes of 0.1.0 ignore it.
+    /// What the sender demands of TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_demand: Option<TlsDemand>,
     /// The `Message-ID`.
@@ -110,7 +110,7 @@ pub struct MessageRecord {
     pub connector: String,
     /// The SMTP session.
     pub session_id: String,
-    /// The device's name from `EHLO` or `HELO`. Nodes before 0.5.0 ignore it.
+    /// The device's name from `EHLO` or `HELO`. Records from before 0.5.0 lack it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub helo: String,
     /// The credential that the device used.
