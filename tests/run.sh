@@ -11,8 +11,8 @@ Usage: tests/run.sh [--extended | --full]
 Checks format and lints, and runs the unit tests and the quick system tests. Without root it names the tests that it
 skipped. It ends with the minutes of each step, and the tests that took the most processor time.
 
-  --extended   run the rest of CI instead, as root: the other system tests, the simulation, booted machines, older
-               releases, large servers, a browser, measured times, runs under load, licences and the quickstart
+  --extended   run the rest of CI instead, as root: the other system tests, the simulation, booted machines, the previous
+               release, large servers, a browser, measured times, runs under load, licences and the quickstart
   --full       run what CI leaves out instead, as root: the documentation of the code, the tests of the size `full`,
                and those that are larger with POSTHOUSE_TEST_FULL=1. tests/src/sizes.sh lists them
   -h, --help   print this help

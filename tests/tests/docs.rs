@@ -53,7 +53,7 @@ fn the_contents_list_every_page() {
     assert_eq!(pages, [docs.join("README.md")], "add the other pages to docs/README.md");
 }
 
-/// The manual states the present. The API's reference says what older nodes do.
+/// The manual states the present. The API's reference says what older records lack.
 #[test]
 fn only_the_upgrade_page_names_old_versions() {
     let docs = repository().join("docs");
