@@ -183,6 +183,11 @@ fn is_same_origin(head: &Parts, origin: &str) -> bool {
 fn respond(answer: Answer, render: impl FnOnce(&visit::Page) -> Response) -> Response {
     match answer {
         Answer::Page(page) => render(&page),
+        Answer::PageWithCookie(page, cookie) => {
+            let mut response = render(&page);
+            set(&mut response, header::SET_COOKIE, &cookie);
+            response
+        }
         Answer::Redirect(to, cookie) => redirect(&to, cookie.as_deref()),
         Answer::File { name, media_type, bytes } => attachment(name, response(StatusCode::OK, media_type, bytes)),
         Answer::Csv { name, body } => attachment(name, with_body(StatusCode::OK, "text/csv; charset=utf-8", body)),

@@ -173,10 +173,24 @@ async fn is_new_cluster(visit: &Visit, secret: &str) -> bool {
     admin.send(rpc::ListRoutes, &v1::ListRequest::default()).await.is_ok_and(|reply| reply.routes.is_empty())
 }
 
-/// The browser forgets the session also if the cluster, without a leader, cannot end it.
+/// The browser forgets the session also if the cluster cannot end it, because the person may walk away.
 pub(crate) async fn sign_out(visit: &Visit) -> Result<Answer, Failure> {
-    let _ = visitors(visit).sign_out(visit.request(v1::SignOutRequest {})).await;
-    Ok(Answer::Redirect("/sign-in".to_owned(), Some(set_cookie(visit, SESSION, ""))))
+    let ended = visitors(visit).sign_out(visit.request(v1::SignOutRequest {})).await;
+    let forget = set_cookie(visit, SESSION, "");
+    // A node without a leader may lack a session that the other nodes have.
+    let may_lack_session = visit.visitor.user.is_empty() && !visit.visitor.has_leader && !visit.secret.is_empty();
+    if ended.is_ok() && !may_lack_session {
+        return Ok(Answer::Redirect("/sign-in".to_owned(), Some(forget)));
+    }
+    let title = "Your session has not ended";
+    let content = html! {
+        h1 { (title) }
+        div role="alert" { (answer(Tone::Warning, "A session can end only while most nodes are up.", "This browser has forgotten the session, but a copy of its cookie works for up to 12 hours.")) }
+        p { "If another person may have that cookie, ask an admin to end your sessions when the nodes are back." }
+        a.button href="/sign-in" { "Sign in" }
+    };
+    let page = Page { status: http::StatusCode::SERVICE_UNAVAILABLE, ..Page::new(title, content) };
+    Ok(Answer::PageWithCookie(page, forget))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ const AFTER: &str = "after";
 /// The entry for an answer, if it gets one. `search` is the page's name in the trail, if it searches.
 pub(crate) fn entry(visit: &Visit, search: Option<&str>, answer: &Result<Answer, Failure>) -> Option<RecordRequest> {
     let (status, page, error) = match answer {
-        Ok(Answer::Page(page)) => (page.status, Some(page), String::new()),
+        Ok(Answer::Page(page) | Answer::PageWithCookie(page, _)) => (page.status, Some(page), String::new()),
         Ok(Answer::Csv { name, .. }) => return Some(download(visit, Kind::Download, name, 0)),
         // The node has recorded the backup.
         Ok(Answer::File { .. } | Answer::Redirect(..)) => return None,

@@ -53,6 +53,8 @@ pub(crate) struct Visit {
 /// What a route answers.
 pub(crate) enum Answer {
     Page(Page),
+    /// With the value of `Set-Cookie`.
+    PageWithCookie(Page, String),
     /// With the value of `Set-Cookie`, if any.
     Redirect(String, Option<String>),
     File {

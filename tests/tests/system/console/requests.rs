@@ -185,6 +185,8 @@ fn without_a_quorum_sessions_only_read(Site { cluster, admin }: &mut Site) {
     admin.post("/change/remove-domain", &[("step", "apply"), ("name", "corp.example")]).has(503, &["PH-RAFT"]);
     let refused = cluster.stranger(0).post("/sign-in", &[("user", "anna"), ("password", &password("anna"))]);
     assert!(!refused.has(503, &["Sign-ins wait until most nodes are back."]).text().contains("recover"));
+    let signed_out = admin.post("/sign-out", &[]);
+    assert!(signed_out.has(503, &["Your session has not ended"]).header("set-cookie").contains("Max-Age=0"));
 }
 
 /// Every other text is escaped by the templates.
