@@ -548,9 +548,9 @@ fn outdated_certificate(cause: &str) -> Failure {
         code::UNREACHABLE,
         "the cluster no longer accepts the certificate of this context",
         format!("its CA was replaced while this context was not in use ({cause})"),
-        "another administrator, or root on a node, runs posthousectl user remove NAME, then posthousectl user add NAME --role \
-         ROLE. With that file, run here: posthousectl context remove CONTEXT, then posthousectl context add CONTEXT \
-         --from-file NAME.toml",
+        "another administrator, or root on a node, runs posthousectl user remove NAME --keep-access, then posthousectl \
+         user add NAME --role ROLE. With that file, run here: posthousectl context remove CONTEXT, then posthousectl \
+         context add CONTEXT --from-file NAME.toml",
     )
 }
 

@@ -68,6 +68,7 @@ impl WriteFlags {
             dry_run: self.dry_run,
             accept_risk,
             cascade: false,
+            keep_access: false,
             names_devices: self.dry_run,
         }
     }

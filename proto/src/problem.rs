@@ -306,7 +306,7 @@ pub const ALL: &[ProblemCode] = &[
         "PH-AUTH-009",
         Exit::Invalid,
         "The new password cannot be used.",
-        "A password for the console has 12 to 1024 characters, and is not mostly the name, a common password, a row of keys or a repetition.",
+        "A password for the console has 12 to 1024 characters, is not the old password, and is not mostly the name, a common password, a row of keys or a repetition.",
         "Use four random words, or a password manager.",
     ),
     row(
@@ -1602,8 +1602,22 @@ pub const ALL: &[ProblemCode] = &[
         "PH-USER-006",
         Exit::No,
         "No admin would be left.",
-        "A change in the console, and a change with --cascade, must leave a person with the role admin who has a certificate or can sign in.",
+        "A change must leave a person with the role admin who has a certificate or can sign in. Only root on a node is exempt, and not with --cascade.",
         "Invite another admin, and wait until they have signed in. If your own password has leaked, invite yourself, and use the link at once.",
+    ),
+    row(
+        "PH-USER-007",
+        Exit::No,
+        "You are no admin any more.",
+        "You were removed, disabled or given a lower role while your change was under way.",
+        "Ask another admin.",
+    ),
+    row(
+        "PH-USER-008",
+        Exit::Invalid,
+        "The options contradict each other.",
+        "The option cascade ends the access that stems from an administrator, and keep_access keeps it.",
+        "Leave out one of the two options.",
     ),
 ];
 

@@ -36,7 +36,7 @@ const rows = (file) => fs.readFileSync(file, "utf8").trimEnd().split("\r\n").sli
 
 /** Name, role, clicks and steps of each task. */
 const TASKS = [
-  ["an administrator leaves", "admin", 4, async (person, browser) => {
+  ["an administrator leaves", "admin", 3, async (person, browser) => {
     const leaver = new Person((await invited(browser, "bert", "admin", options)).page, way);
     await leaver.page.goto("/change/new-token?name=nightly&role=admin&expires=never&step=review");
     await leaver.press("button", /^Create token/);
@@ -46,8 +46,7 @@ const TASKS = [
     await person.press("link", /^People/);
     inRow(person, "bert");
     await person.press("link", /^Remove/);
-    await person.sees("Token nightly (admin), made by bert, keeps working");
-    await person.press("link", "End these too");
+    await person.sees("Token nightly (admin), made by bert, would end");
     await person.press("button", /^Remove user bert/);
     await person.sees("Token nightly (admin), made by bert, has ended");
 

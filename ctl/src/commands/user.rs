@@ -11,7 +11,7 @@ use posthouse_policy::advice::{WarningKind, command};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{
     CreateConsoleLinkRequest, ListAdministratorsReply, ListRequest, NameRequest, PutAdministratorReply,
-    PutAdministratorRequest, WriteOptions, WriteReply,
+    PutAdministratorRequest, Warning, WriteOptions, WriteReply,
 };
 use serde_json::json;
 
@@ -35,17 +35,21 @@ pub(crate) enum UserCommand {
     Add(AddArgs),
     /// Print a link with which a person sets a password for the console
     Invite(InviteArgs),
-    /// Change the role or the end of an administrator's access
+    /// Change the role or the end of an administrator's access; what they have made above a lower role ends
     Set(SetArgs),
-    /// Refuse an administrator until they are enabled again
+    /// Refuse an administrator until they are enabled again, and end the access that stems from them
     Disable(WithdrawArgs),
     /// Admit a disabled administrator again
     Enable(NamedArgs),
-    /// Remove an administrator; their certificate, password and sessions end at once
+    /// Remove an administrator; their access ends at once, with the access that stems from them
     #[command(visible_alias = "delete")]
     #[command(before_help = "Examples:
-  posthousectl user remove anna --dry-run   # names the tokens and invitations that she has made
-  posthousectl user remove anna --cascade   # ends them too")]
+  posthousectl user remove anna --dry-run       # names what would end with her
+  posthousectl user remove anna
+  posthousectl user remove anna --keep-access   # her tokens keep working
+
+The tokens, invitations and certificates that she has made end too, and so do the passwords that were set with her
+invitations. Logins of devices and receivers of alerts are named, and stay.")]
     Remove(WithdrawArgs),
 }
 
@@ -56,7 +60,7 @@ pub(crate) enum TokenCommand {
     List,
     /// Create a token for a script, and write a file that gives it access
     Create(TokenArgs),
-    /// Remove a token
+    /// Remove a token, and end the access that stems from it
     #[command(visible_alias = "delete")]
     Remove(WithdrawArgs),
 }
@@ -185,11 +189,20 @@ pub(crate) struct WithdrawArgs {
 
 #[derive(Debug, Args)]
 struct WithdrawFlags {
-    /// Also end their sessions, and the tokens, invitations and join tokens that they have made
+    /// Keep the tokens, invitations, certificates and passwords that stem from them
     #[arg(long)]
+    keep_access: bool,
+    /// End their sessions and all that stems from them, also if they keep their role or were removed earlier
+    #[arg(long, conflicts_with = "keep_access")]
     cascade: bool,
     #[command(flatten)]
     write: WriteFlags,
+}
+
+impl WithdrawFlags {
+    fn options(&self) -> WriteOptions {
+        WriteOptions { cascade: self.cascade, keep_access: self.keep_access, ..self.write.options(false) }
+    }
 }
 
 /// A name and the flags of a change.
@@ -221,15 +234,15 @@ pub(crate) async fn run(command: UserCommand, console: &Console) -> Result<Exit,
                 CreateConsoleLinkRequest { user: name, is_invitation: true, role, ends_password, options: None };
             link(console, "user-invite", request, &write).await
         }
-        UserCommand::Set(SetArgs { name, role, expires, write: WithdrawFlags { cascade, write } }) => {
-            let options = Some(WriteOptions { cascade, ..write.options(false) });
-            let request = PutAdministratorRequest { options, ..request(&name, role, expires, &write) };
-            change(console, "user-set", request, "changed", &write).await
+        UserCommand::Set(SetArgs { name, role, expires, write: flags }) => {
+            let options = Some(flags.options());
+            let request = PutAdministratorRequest { options, ..request(&name, role, expires, &flags.write) };
+            change(console, "user-set", request, "changed", &flags.write).await
         }
-        UserCommand::Disable(WithdrawArgs { name, write: WithdrawFlags { cascade, write } }) => {
-            let options = Some(WriteOptions { cascade, ..write.options(false) });
+        UserCommand::Disable(WithdrawArgs { name, write: flags }) => {
+            let options = Some(flags.options());
             let request = PutAdministratorRequest { name, disabled: Some(true), options, ..Default::default() };
-            change(console, "user-disable", request, "disabled", &write).await
+            change(console, "user-disable", request, "disabled", &flags.write).await
         }
         UserCommand::Enable(NamedArgs { name, write }) => {
             let request = PutAdministratorRequest { disabled: Some(false), ..request(&name, None, None, &write) };
@@ -285,11 +298,6 @@ async fn link(
         && (console.global.context.is_none() && console.global.endpoint.is_empty())
         && Path::new(NODE_SOCKET).exists();
     let mut client = if is_local { console.local_client(NODE_SOCKET)? } else { console.client().await? };
-    if request.ends_password {
-        let mut trial = request.clone();
-        trial.options.get_or_insert_default().dry_run = true;
-        check_node_ends_access(client.write(rpc::CreateConsoleLink, &trial).await?.written.as_ref(), "--end-password")?;
-    }
     let reply = client.write(rpc::CreateConsoleLink, &request).await?;
     let mut deed = Deed::new(schema, USER.name, &reply.user, "given a link");
     deed.extra.extend([("url".to_owned(), json!(reply.url)), ("expires_at".to_owned(), json!(reply.expires_at))]);
@@ -396,20 +404,18 @@ fn context(reply: &PutAdministratorReply) -> Result<String, Failure> {
 async fn change(
     console: &Console,
     schema: &'static str,
-    request: PutAdministratorRequest,
+    mut request: PutAdministratorRequest,
     done: &'static str,
     write: &WriteFlags,
 ) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
-    let mut trial = request.clone();
-    trial.options.get_or_insert_default().dry_run = true;
-    // A refusal is reported by the change itself.
-    if let Ok(tried) = client.write(rpc::PutAdministrator, &trial).await {
-        if request.options.as_ref().is_some_and(|options| options.cascade) {
-            check_node_ends_access(tried.written.as_ref(), "--cascade")?;
-        }
-        confirm_no_admin(console, tried.written.as_ref(), &request.name, write)?;
-    }
+    let options = request.options.take().unwrap_or_default();
+    let dry_run = async |options| {
+        let trial = PutAdministratorRequest { options: Some(options), ..request.clone() };
+        client.write(rpc::PutAdministrator, &trial).await.ok()?.written
+    };
+    let may_end_access = request.expires_in_secs.is_none();
+    request.options = Some(review(console, &request.name, options, may_end_access, dry_run).await?);
     match client.write(rpc::PutAdministrator, &request).await {
         Ok(reply) => {
             let deed = Deed::new(schema, USER.name, &request.name, done);
@@ -419,49 +425,53 @@ async fn change(
     }
 }
 
-/// An older node would ignore the `flag`, and report a success.
-fn check_node_ends_access(tried: Option<&WriteReply>, flag: &str) -> Result<(), Failure> {
-    if tried.into_iter().flat_map(advice::of_change).any(|warning| advice::is(&warning, WarningKind::AccessEnded)) {
-        return Ok(());
-    }
-    Err(Failure::usage(
-        format!("the node does not know {flag}, so nothing was changed"),
-        "it has a version before 0.5.0",
-        "upgrade it, or name an upgraded node: --endpoint HOST:PORT",
-    ))
-}
-
-/// Asks before a change that leaves no administrator who could undo it.
-fn confirm_no_admin(
-    console: &Console,
-    tried: Option<&WriteReply>,
-    name: &str,
-    write: &WriteFlags,
-) -> Result<(), Failure> {
-    match tried.into_iter().flat_map(advice::of_change).find(|warning| advice::is(warning, WarningKind::NoAdmin)) {
-        Some(warning) if !write.dry_run => console.confirm(&format!("changing user \"{name}\""), &warning.text),
-        _ => Ok(()),
-    }
-}
-
 async fn remove(console: &Console, name: &str, flags: &WithdrawFlags) -> Result<Exit, Failure> {
-    let WithdrawFlags { cascade, write } = flags;
     let mut client = console.client().await?;
-    let options = Some(WriteOptions { cascade: *cascade, ..write.options(false) });
-    let request = NameRequest { name: name.to_owned(), options };
-    let mut trial = request.clone();
-    trial.options.get_or_insert_default().dry_run = true;
-    if let Ok(tried) = client.write(rpc::DeleteAdministrator, &trial).await {
-        if *cascade {
-            check_node_ends_access(Some(&tried), "--cascade")?;
-        }
-        confirm_no_admin(console, Some(&tried), name, write)?;
-    }
-    match client.write(rpc::DeleteAdministrator, &request).await {
+    let request = |options| NameRequest { name: name.to_owned(), options: Some(options) };
+    let dry_run = async |options| client.write(rpc::DeleteAdministrator, &request(options)).await.ok();
+    let options = review(console, name, flags.options(), true, dry_run).await?;
+    match client.write(rpc::DeleteAdministrator, &request(options)).await {
         Ok(reply) => {
             let deed = Deed::new("user-remove", USER.name, name, "removed");
-            finish(console, &mut client, write, reply, deed).await
+            finish(console, &mut client, &flags.write, reply, deed).await
         }
         Err(failure) => Err(with_suggestion(&mut client, failure, name).await),
     }
+}
+
+/// Tries a change of an administrator, and asks the questions that it needs. Returns the options for the change, which
+/// itself reports a refusal.
+async fn review(
+    console: &Console,
+    name: &str,
+    mut options: WriteOptions,
+    may_end_access: bool,
+    mut dry_run: impl AsyncFnMut(WriteOptions) -> Option<WriteReply>,
+) -> Result<WriteOptions, Failure> {
+    let mut warnings_of = async |options: WriteOptions| {
+        let tried = dry_run(WriteOptions { dry_run: true, ..options }).await;
+        tried.map(|tried| advice::of_change(&tried)).unwrap_or_default()
+    };
+    let stays = |warnings: &[Warning]| warnings.iter().any(|warning| advice::is(warning, WarningKind::AccessStays));
+    let mut warnings = warnings_of(options.clone()).await;
+    // A node of 0.5.0 ends the access only with `cascade`.
+    if may_end_access && !options.keep_access && stays(&warnings) {
+        options.cascade = true;
+        warnings = warnings_of(options.clone()).await;
+    }
+    if options.dry_run {
+        return Ok(options);
+    }
+
+    let what = format!("changing user \"{name}\"");
+    let derived = warnings.iter().filter(|warning| advice::is_lasting_access(warning));
+    let lines: Vec<String> = derived.map(|warning| format!("  {}", warning.text)).collect();
+    if console.asks() && !lines.is_empty() && !stays(&warnings) {
+        console
+            .confirm(&what, &format!("this also ends access that --keep-access would keep:\n{}", lines.join("\n")))?;
+    }
+    if let Some(warning) = warnings.iter().find(|warning| advice::is(warning, WarningKind::NoAdmin)) {
+        console.confirm(&what, &warning.text)?;
+    }
+    Ok(options)
 }

@@ -4,6 +4,9 @@ use posthouse_proto::v1::{ListDomainsReply, ListRoutesReply};
 use serde_json::json;
 use tonic::Status;
 
+use posthouse_client::advice;
+use posthouse_policy::advice::{Warning, WarningKind};
+
 use super::*;
 use crate::fake::refusal;
 
@@ -71,7 +74,8 @@ fn the_last_administrator_is_removed_only_after_a_question() {
     let bench = Bench::new();
     bench.writes(&[]);
     let warning = "no user with the role admin is left: only root on a node can add one";
-    let alone = WriteReply { warnings: vec![warning.into()], ..written() };
+    let mut alone = written();
+    advice::set(&mut alone, [advice::warning_out(&Warning::new(WarningKind::NoAdmin, warning))]);
     bench.fake.says("delete_administrator", Ok(alone));
     let ran = bench.run("user remove anna").exits(2);
     assert!(ran.err.contains(warning), "{}", ran.err);
@@ -80,6 +84,21 @@ fn the_last_administrator_is_removed_only_after_a_question() {
     bench.run("user remove anna --yes").exits(0);
     bench.fake.says("delete_administrator", Ok(written()));
     bench.run("user remove anna").exits(0);
+}
+
+#[test]
+fn a_node_of_0_5_0_ends_the_access_too() {
+    let bench = Bench::new();
+    bench.writes(&[]);
+    let stays = Warning::new(WarningKind::AccessStays, "anna can still use what keeps working");
+    let mut reply = written();
+    advice::set(&mut reply, [advice::warning_out(&stays)]);
+    bench.fake.says("delete_administrator", Ok(reply));
+    for (line, is_cascade) in [("user remove anna", true), ("user remove anna --keep-access", false)] {
+        bench.run(line).exits(0);
+        let options = bench.fake.asked("delete_administrator").pop().unwrap()["options"].take();
+        assert_eq!([&options["dry_run"], &options["cascade"]], [false, is_cascade], "{line}");
+    }
 }
 
 #[test]

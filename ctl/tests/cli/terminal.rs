@@ -73,6 +73,23 @@ fn two_nodes() -> ClusterStatusReply {
 }
 
 #[test]
+fn only_a_terminal_asks_before_tokens_end() {
+    let bench = Bench::new();
+    bench.writes(&[]);
+    let ends = Warning::new(WarningKind::DerivedAccess, "token nightly would end").about("token", "nightly");
+    let mut reply = written();
+    posthouse_client::advice::set(&mut reply, [warning_out(&ends)]);
+    bench.fake.says("delete_administrator", Ok(reply));
+    let is_removed = || bench.fake.asked("delete_administrator").pop().unwrap()["options"]["dry_run"] == false;
+
+    let shown = bench.answers(80, "", "user remove anna", "no\n");
+    assert!(shown.contains("token nightly would end") && shown.contains("--keep-access") && !is_removed(), "{shown}");
+    bench.answers(80, "", "user remove anna", "yes\n");
+    assert!(is_removed());
+    bench.run("user remove anna").exits(0);
+}
+
+#[test]
 fn status_is_one_screen() {
     let bench = Bench::new();
     bench.fake.says("cluster_status", Ok(two_nodes()));

@@ -9,8 +9,7 @@ use posthouse_core::rpc::peer;
 use posthouse_policy::advice::command;
 use posthouse_policy::connector::{self, Principal, RemoteIpRange, effective_rights};
 use posthouse_policy::state::{
-    Administrator, AdministratorRole, ClusterState, Feature, ObjectKey, Settings, SignInKind, StateView, SubjectsFor,
-    Task,
+    Administrator, AdministratorRole, ClusterState, Feature, ObjectKey, SignInKind, StateView, SubjectsFor, Task,
 };
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
@@ -144,17 +143,6 @@ pub(super) fn signed_in<'a>(state: &'a ClusterState, secret: &str) -> Option<&'a
     let now_ms = now_ms();
     (session.kind == SignInKind::Session && now_ms < session.expires_at_ms && person.is_active(now_ms))
         .then_some(person)
-}
-
-/// The first setting that a sign-in by OpenID Connect needs and lacks.
-pub(crate) fn missing_for_oidc(settings: &Settings) -> Option<&'static str> {
-    let needed = [
-        ("oidc_issuer", settings.oidc_issuer.is_empty()),
-        ("oidc_client_id", settings.oidc_client_id.is_empty()),
-        ("oidc_roles", settings.oidc_roles.is_empty()),
-        ("console_url", settings.console_url.is_empty()),
-    ];
-    needed.into_iter().find(|(_, is_missing)| *is_missing).map(|(key, _)| key)
 }
 
 /// When the caller signed in, if it is a browser.

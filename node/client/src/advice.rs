@@ -52,6 +52,11 @@ pub fn is(warning: &v1::Warning, kind: WarningKind) -> bool {
     warning.kind == kind.word()
 }
 
+/// Whether a warning names access that stems from an administrator, other than a session. No script needs a session.
+pub fn is_lasting_access(warning: &v1::Warning) -> bool {
+    is(warning, WarningKind::DerivedAccess) && warning.object.split_once('/').is_none_or(|(noun, _)| noun != "session")
+}
+
 /// A warning in one line.
 pub fn sentence(warning: &v1::Warning) -> String {
     Warning::sentence(&warning.text, &warning.command)

@@ -4,7 +4,9 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use posthouse_core::config::is_name;
 use posthouse_core::pki::{IdentityRole, chain_public_key, random, sha256_hex};
-use posthouse_policy::state::{Administrator, AdministratorRole, Change, ClusterState, SignInKind, Versioned};
+use posthouse_policy::state::{
+    Administrator, AdministratorRole, Change, ClusterState, Extent, SignInKind, Versioned, Withdrawal,
+};
 use posthouse_proto::problem::code;
 use posthouse_proto::words::{AccessRole, AccessState};
 use posthouse_proto::{TOKEN_PREFIX, v1};
@@ -12,7 +14,7 @@ use posthouse_runtime::clock::{now_ms, rfc3339};
 use time::OffsetDateTime;
 use tonic::Status;
 
-use super::derived_access::{self, Sessions};
+use super::derived_access;
 use super::join::authority;
 use crate::context::Context;
 use crate::problem::{internal, not_found, reject};
@@ -94,45 +96,49 @@ pub(crate) async fn put(
     if request.new_token {
         reply.token = format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(random::<32>()));
         administrator.token_sha256 = sha256_hex(reply.token.as_bytes());
-        // The new secret stems from the caller. A token that renews itself still stems from its maker.
-        if administrator.is_script() && actor.who != administrator.name {
-            administrator.created_by.clone_from(&actor.who);
-        }
+    }
+    // The new secret stems from the caller. A secret that its holder renews still stems from its maker.
+    let is_renewal = actor.who == request.name && found.is_some_and(|found| found.value.has_keys());
+    if (request.new_certificate || request.new_token) && !is_renewal {
+        administrator.created_by.clone_from(&actor.who);
     }
     if let Some(facts) = &view.state.facts {
         (reply.cluster, reply.ca_pem) = (facts.name.clone(), facts.ca_pem.clone());
     }
     reply.endpoints = view.state.members.values().map(|found| found.value.rpc_address.clone()).collect();
     reply.role = administrator.role_name().to_owned();
-    let loses_a_right = found.is_some_and(|found| is_less(&administrator, &found.value));
+    let by_default = found.map_or(Extent::Nothing, |found| Extent::of_change(&found.value, &administrator));
+    let ends_sooner = found.is_some_and(|found| end_ms(&administrator) < end_ms(&found.value));
     let change = Change::PutAdministrator { create: request.create, administrator };
     // The whole person is stored, so a password that was changed meanwhile would come back.
     let mut options = request.options.unwrap_or_default();
     options.if_revision = options.if_revision.or_else(|| found.map(|found| found.revision));
-    reply.written = Some(if loses_a_right || options.cascade {
-        derived_access::withdraw(context, actor, options, &request.name, Some(change), Sessions::AsChanged).await?
+    reply.written = Some(if by_default != Extent::Nothing || ends_sooner || options.cascade {
+        let extent = derived_access::extent(&options, by_default)?;
+        let withdrawal = Withdrawal { name: request.name, change: Some(change), extent };
+        derived_access::withdraw(context, actor, options, withdrawal).await?
     } else {
         write(context, actor, Some(options), change, vec![]).await?
     });
     Ok(reply)
 }
 
-/// Whether `new` has a lower role than `old`, an earlier end, or was disabled.
-fn is_less(new: &Administrator, old: &Administrator) -> bool {
-    let end_ms = |one: &Administrator| one.expires_at_ms.unwrap_or(i64::MAX);
-    new.role < old.role || end_ms(new) < end_ms(old) || new.disabled && !old.disabled
+fn end_ms(administrator: &Administrator) -> i64 {
+    administrator.expires_at_ms.unwrap_or(i64::MAX)
 }
 
+/// With `cascade`, the administrator may have been removed earlier, with access that was kept then.
 pub(crate) async fn delete(
     context: &Context,
     actor: &Actor,
     request: v1::NameRequest,
 ) -> Result<v1::WriteReply, Status> {
     let (name, options, view) = (request.name, request.options.unwrap_or_default(), context.view());
-    let was_removed_earlier =
-        options.cascade && !view.state.administrators.contains_key(&name) && derived_access::exists(&view.state, &name);
+    let extent = derived_access::extent(&options, Extent::All)?;
+    let is_listed = view.state.administrators.contains_key(&name);
+    let was_removed_earlier = options.cascade && !is_listed && !view.state.derived_access(&name, now_ms()).is_empty();
     let change = if was_removed_earlier { None } else { Some(Change::DeleteAdministrator { name: name.clone() }) };
-    derived_access::withdraw(context, actor, options, &name, change, Sessions::AsChanged).await
+    derived_access::withdraw(context, actor, options, Withdrawal { name, change, extent }).await
 }
 
 pub(crate) fn list(context: &Context) -> v1::ListAdministratorsReply {
@@ -159,7 +165,7 @@ fn administrator_out(cluster: &ClusterState, found: &Versioned<Administrator>) -
         expires_at: rfc3339(session.expires_at_ms),
     });
     v1::Administrator {
-        has_password: !one.password_phc.is_empty(),
+        has_password: one.has_password(),
         has_oidc: !one.oidc_subject.is_empty(),
         sessions: sessions.collect(),
         name: one.name.clone(),

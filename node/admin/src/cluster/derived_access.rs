@@ -1,266 +1,183 @@
-//! The access that stems from an administrator: their sessions, and the tokens, invitations and join tokens that they
-//! or their tokens have made. A change that takes a right from the administrator names this access, and with `cascade`
-//! ends it. It uses the ordinary changes, so it works at every feature level.
+//! Makes a change that takes a right from an administrator, ends the access that stems from them, and names what stays.
+//! The policy decides what ends. From feature level 6 all of it is one change, and below that level a row of changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use posthouse_client::advice;
 use posthouse_policy::advice::{Warning, WarningKind, command};
-use posthouse_policy::state::{Administrator, AuditEvent, Change, ClusterState, SignIn, SignInKind, Versioned};
+use posthouse_policy::state::{
+    AccessKind, Change, ChangePart, ClusterState, DerivedAccess, Extent, Fates, Feature, Withdrawal,
+};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use tonic::{Code, Status};
 
+use super::device_access;
 use crate::context::Context;
+use crate::problem::{refused, reject};
 use crate::rights::{Actor, is_administrator_name};
 use crate::trial::Trial;
-use crate::write::browser_guard::{keep_an_admin, locks_out};
 use crate::write::write;
 
-/// Something with which its maker can still act.
-struct Derived {
-    /// `token`, `invitation`, `join_token` or `session`.
-    noun: &'static str,
-    name: String,
-    /// `token backup (admin), made by anna,`.
-    words: String,
-    ending: Change,
+/// What ends with a change for which `by_default` would end.
+pub(crate) fn extent(options: &v1::WriteOptions, by_default: Extent) -> Result<Extent, Status> {
+    match (options.cascade, options.keep_access) {
+        (true, true) => {
+            Err(reject("PH-USER-008", "the options contradict each other", "both cascade and keep_access are set"))
+        }
+        (true, false) => Ok(Extent::All),
+        (false, true) => Ok(Extent::Nothing),
+        (false, false) => Ok(by_default),
+    }
 }
 
-/// What becomes of the person's sessions without `cascade`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sessions {
-    /// The change itself decides.
-    AsChanged,
-    End,
-}
-
-/// Makes a `change` that takes a right from the administrator `name`. `None`: the administrator was removed earlier.
+/// Makes the withdrawal. The warnings of the reply name each derived access with its fate.
 pub(crate) async fn withdraw(
     context: &Context,
     actor: &Actor,
     options: v1::WriteOptions,
-    name: &str,
-    change: Option<Change>,
-    sessions: Sessions,
+    withdrawal: Withdrawal,
 ) -> Result<v1::WriteReply, Status> {
     let view = context.view();
-    let makers = makers(&view.state, name);
-    let mut derived = find(&view.state, &makers);
+    let mut fates = withdrawal.fates(&view.state, &actor.who, &[], now_ms());
 
+    // A refusal must come before the first change of a row.
     let trial = Arc::new(Trial::new(Arc::clone(&view)));
     let trying = Actor { trial: Some(Arc::clone(&trial)), ..actor.clone() };
-    let ends = |one: &&Derived| options.cascade || sessions == Sessions::End && one.noun == "session";
-    let ended: &Vec<&Derived> = &derived.iter().filter(ends).collect();
-    let tried = match end_and_change(context, &trying, &options, ended, change.clone()).await {
+    let tried = match in_a_row(context, &trying, &options, &fates.ended, withdrawal.change.as_ref()).await {
         // This node may be behind, and nothing else is at stake, so the leader decides.
-        Err(_) if ended.is_empty() && !options.dry_run => v1::WriteReply::default(),
+        Err(_) if fates.ended.is_empty() && !options.dry_run => v1::WriteReply::default(),
         tried => tried?,
     };
     let after = trial.view();
     if options.cascade {
-        keep_an_admin(&view.state, &after.state, now_ms())?;
+        view.state.keep_an_admin(&after.state, now_ms()).map_err(refused)?;
     }
 
+    let mut notices = Vec::new();
     let mut reply = if options.dry_run {
+        notices.extend(fates.ended.iter().map(|access| access.notice("would end")));
         v1::WriteReply { revision: view.revision, dry_run: true, ..tried }
+    } else if view.state.has(Feature::Withdrawals) {
+        let change = Change::Withdraw(Box::new(withdrawal.clone()));
+        write(context, actor, Some(options.clone()), change, vec![]).await?
     } else {
-        end_and_change(context, actor, &options, ended, change).await?
-    };
-    if !options.dry_run {
-        // Until the change, the person could make more.
-        let mut late = find(&context.view().state, &makers);
-        late.retain(|one| ends(&one));
-        let written = end_and_change(context, actor, &options, &Vec::from_iter(&late), None).await?;
+        let mut reply = in_a_row(context, actor, &options, &fates.ended, withdrawal.change.as_ref()).await?;
+        // Until their end, the administrator and their tokens could make more.
+        let late = withdrawal.fates(&context.view().state, &actor.who, &fates.ended, now_ms()).ended;
+        let written = in_a_row(context, actor, &options, &late, None).await?;
         reply.revision = reply.revision.max(written.revision);
-        derived.extend(late);
-    }
+        fates.ended.extend(late);
+        notices.extend(fates.ended.iter().map(|access| access.notice("has ended")));
+        reply
+    };
 
-    let mut doubts = doubts(&view.state, &makers);
-    if locks_out(&view.state, &after.state, now_ms()) {
+    notices.extend(ways_back(&fates.ended));
+    notices.extend(what_stays(&after.state, &withdrawal, &fates, &actor.who));
+    let holders = fates.ended.iter().filter(|access| access.can_make_more()).map(|access| access.name.as_str());
+    let makers: Vec<&str> = holders.chain([withdrawal.name.as_str()]).collect();
+    notices.extend(device_access::notices(&after.state, &makers));
+    notices.extend(leftovers(&view.state, &withdrawal.name));
+    if view.state.locks_out(&after.state, now_ms()) {
         let warning = Warning::remark("this leaves no person who can act as admin");
-        doubts.push(warning.remedy("on a node", command!("sudo posthousectl user add NAME --role admin")));
+        notices.push(warning.remedy("on a node", command!("sudo posthousectl user add NAME --role admin")));
     }
-    let notices = notices(&after.state, name, &derived, &options).into_iter().chain(doubts);
-    let all = advice::of_change(&reply).into_iter().chain(notices.map(|notice| advice::warning_out(&notice)));
+    // posthousectl of 0.5.0 makes no change with --cascade unless the dry run has this kind.
+    if options.cascade {
+        let summary = format!("nothing else is known to stem from {}", withdrawal.name);
+        notices.push(Warning::new(WarningKind::AccessEnded, summary).about("user", &withdrawal.name));
+    }
+    let all = advice::of_change(&reply).into_iter().chain(notices.iter().map(advice::warning_out));
     advice::set(&mut reply, all);
     Ok(reply)
 }
 
-/// Whether anything stems from this name.
-pub(crate) fn exists(state: &ClusterState, name: &str) -> bool {
-    !find(state, &makers(state, name)).is_empty()
-}
-
-/// The person comes last, so that a request that has failed halfway can be repeated.
-async fn end_and_change(
+/// The administrator comes last, so that no access outlives them if the row fails halfway, and the request can be repeated.
+async fn in_a_row(
     context: &Context,
     actor: &Actor,
     options: &v1::WriteOptions,
-    ended: &[&Derived],
-    change: Option<Change>,
+    ended: &[DerivedAccess],
+    change: Option<&Change>,
 ) -> Result<v1::WriteReply, Status> {
     let mut reply = v1::WriteReply::default();
-    let unconditional = v1::WriteOptions { if_revision: None, ..options.clone() };
-    for one in ended {
-        match write(context, actor, Some(unconditional.clone()), one.ending.clone(), vec![]).await {
-            Ok(written) => reply = v1::WriteReply { revision: written.revision, changed: true, ..reply },
-            // Another administrator was quicker.
-            Err(status) if status.code() == Code::NotFound => {}
-            Err(status) => return Err(status),
+    for access in ended {
+        for ChangePart { change, if_revision } in access.endings(&actor.view(context).state) {
+            let options = v1::WriteOptions { if_revision, ..options.clone() };
+            match write(context, actor, Some(options), change, vec![]).await {
+                Ok(written) => reply = v1::WriteReply { revision: written.revision, changed: true, ..reply },
+                // Another administrator was quicker.
+                Err(status) if status.code() == Code::NotFound => {}
+                Err(status) => return Err(status),
+            }
         }
     }
     let Some(change) = change else { return Ok(reply) };
-    let written = write(context, actor, Some(options.clone()), change, vec![]).await?;
+    let written = write(context, actor, Some(options.clone()), change.clone(), vec![]).await?;
     Ok(v1::WriteReply { changed: written.changed || reply.changed, ..written })
 }
 
-/// The administrator, and all tokens that stem from them; each token after its maker.
-fn makers(state: &ClusterState, name: &str) -> Vec<String> {
-    let mut makers = vec![name.to_owned()];
-    let mut next = 0;
-    while let Some(maker) = makers.get(next).cloned() {
-        for token in state.administrators.values().map(|found| &found.value) {
-            if token.is_script() && token.created_by == maker && !makers.contains(&token.name) {
-                makers.push(token.name.clone());
-            }
-        }
-        next += 1;
+/// How each person who loses a password or a certificate gets access again.
+fn ways_back(ended: &[DerivedAccess]) -> Option<Warning> {
+    let of_people = ended.iter().filter(|access| matches!(access.kind, AccessKind::Keys | AccessKind::Password));
+    let names: BTreeSet<&str> = of_people.map(|access| access.name.as_str()).collect();
+    if names.is_empty() {
+        return None;
     }
-    makers
+    let warning = Warning::remark("these people stay listed with their roles, and need new access");
+    let warning = warning.because(Vec::from_iter(names).join(", "));
+    let warning = warning.remedy("for a new password", command!("posthousectl user invite NAME"));
+    Some(warning.step("for a new certificate, remove the person and add them again"))
 }
 
-/// Each token comes after what it has made, so that nothing loses its link to the person.
-fn find(state: &ClusterState, makers: &[String]) -> Vec<Derived> {
-    let Some((person, tokens)) = makers.split_first() else { return Vec::new() };
-    let now_ms = now_ms();
-    let mut all = Vec::new();
-
-    for (sha256, found) in state.sign_ins.iter().filter(|(_, found)| found.value.expires_at_ms > now_ms) {
-        let (sign_in, ending) = (&found.value, Change::EndSignIn { sha256: sha256.clone() });
-        let (user, from) = (&sign_in.user, &sign_in.from);
-        if sign_in.kind == SignInKind::Invitation {
-            if let Some(inviter) = inviter(state, found).filter(|inviter| makers.contains(inviter)) {
-                let words = format!("the invitation of {user}, made by {inviter},");
-                all.push(Derived { noun: "invitation", name: user.clone(), words, ending });
-            }
-        } else if user == person {
-            let what = if sign_in.kind == SignInKind::Link { "sign-in link" } else { "session" };
-            let words = format!("the {what} of {user} from {from}");
-            all.push(Derived { noun: "session", name: user.clone(), words, ending });
-        }
-    }
-
-    for token in state.join_tokens.values().map(|found| &found.value) {
-        if makers.contains(&token.created_by) && token.uses_left > 0 && token.expires_at_ms > now_ms {
-            let words = format!("join token {}, made by {},", token.id, token.created_by);
-            let ending = Change::RevokeJoinToken { id: token.id.clone() };
-            all.push(Derived { noun: "join_token", name: token.id.clone(), words, ending });
-        }
-    }
-
-    for token in tokens.iter().rev().filter_map(|name| Some(&state.administrators.get(name)?.value)) {
-        let words = format!("token {} ({}), made by {},", token.name, token.role_name(), token.created_by);
-        let ending = Change::DeleteAdministrator { name: token.name.clone() };
-        all.push(Derived { noun: "token", name: token.name.clone(), words, ending });
-    }
-    all
-}
-
-/// What becomes of each derived access in the state `after` the change, and a summary.
-fn notices(after: &ClusterState, name: &str, derived: &[Derived], options: &v1::WriteOptions) -> Vec<Warning> {
-    let stays = |one: &Derived| match &one.ending {
-        _ if options.cascade => false,
-        Change::EndSignIn { sha256 } => after.sign_ins.contains_key(sha256),
-        Change::DeleteAdministrator { name } => {
-            after.administrators.get(name).is_some_and(|found| found.value.is_active(now_ms()))
-        }
-        _ => true,
+/// The derived access that the state `after` the change still has.
+fn what_stays(after: &ClusterState, withdrawal: &Withdrawal, fates: &Fates, caller: &str) -> Vec<Warning> {
+    let name = &withdrawal.name;
+    let works = |access: &&DerivedAccess| match &access.kind {
+        AccessKind::Session { sha256, .. } | AccessKind::Invitation { sha256 } => after.sign_ins.contains_key(sha256),
+        AccessKind::JoinToken => true,
+        _ => after.administrators.get(&access.name).is_some_and(|found| found.value.is_active(now_ms())),
     };
-    let notice = |one: &Derived| {
-        let fate = match &one.ending {
-            _ if stays(one) => "keeps working",
-            Change::DeleteAdministrator { .. } if !options.cascade => "is disabled or has expired, and stays listed",
-            _ if options.dry_run => "would end",
-            _ => "has ended",
-        };
-        Warning::new(WarningKind::DerivedAccess, format!("{} {fate}", one.words)).about(one.noun, &one.name)
-    };
-    let mut notices: Vec<Warning> = derived.iter().map(notice).collect();
+    let kept: Vec<&DerivedAccess> = fates.kept.iter().filter(works).collect();
+    let remark = |access: &DerivedAccess, fate| Warning { kind: WarningKind::Remark, ..access.notice(fate) };
 
-    if options.cascade {
-        let summary = format!("no token, invitation or session that is known to stem from {name} remains");
-        notices.push(Warning::new(WarningKind::AccessEnded, summary).about("user", name));
-    } else if derived.iter().any(stays) {
+    let mut notices = Vec::new();
+    if let Extent::Above(role) = withdrawal.extent {
+        let cause = format!("it may do no more than the role {}", role.as_str());
+        let lasting = kept.iter().filter(|access| !access.is_session());
+        notices.extend(lasting.map(|access| remark(access, "keeps working").because(&cause)));
+    } else if !kept.is_empty() {
+        notices.extend(kept.iter().map(|access| access.notice("keeps working")));
         let verb = if after.administrators.contains_key(name) { "set" } else { "remove" };
         let warning = Warning::new(WarningKind::AccessStays, format!("{name} can still use what keeps working"));
         let cascade = command!("posthousectl user").words(verb).value(name).words("--cascade");
         notices.push(warning.about("user", name).remedy("to end all of it", cascade));
     }
+    for access in &fates.spared {
+        let cause = if access.name == caller { "it is your own" } else { "no other admin would be left" };
+        let warning = remark(access, "keeps working, as does what was made with it").because(cause);
+        notices.push(match access.kind {
+            AccessKind::Password => {
+                warning.remedy("for a new password", command!("posthousectl user invite", access.name))
+            }
+            _ => warning,
+        });
+    }
     notices
 }
 
-/// The access that may stem from the person too, and is never ended with them.
-fn doubts(state: &ClusterState, makers: &[String]) -> Vec<Warning> {
-    let mut doubts: Vec<Warning> = people(state, makers).into_iter().collect();
-    let was_removed = |name: &&String| {
-        is_administrator_name(name) && !state.administrators.contains_key(*name) && !makers.contains(name)
+/// The tokens of administrators who were removed earlier. A removed token may have linked them to `name`.
+fn leftovers(state: &ClusterState, name: &str) -> Vec<Warning> {
+    let tokens = state.administrators.values().map(|found| &found.value).filter(|one| one.is_only_token());
+    let of_tokens = tokens.filter(|token| token.name != name).map(|token| token.created_by.as_str());
+    let was_removed =
+        |maker: &&str| is_administrator_name(maker) && !state.administrators.contains_key(*maker) && *maker != name;
+    let removed: BTreeSet<&str> = of_tokens.filter(was_removed).collect();
+    let notice = |maker: &str| {
+        let left: Vec<String> = state.derived_access(maker, now_ms()).iter().map(ToString::to_string).collect();
+        let warning = Warning::remark(format!("{maker} was removed earlier, and has left access that keeps working"));
+        warning.because(left.join(", ")).remedy("to end it", command!("posthousectl user remove", maker, "--cascade"))
     };
-    let tokens = state.administrators.values().filter(|found| found.value.is_script());
-    let of_tokens = tokens.map(|found| &found.value.created_by);
-    let of_join_tokens = state.join_tokens.values().map(|found| &found.value.created_by);
-    let of_invitations = state.sign_ins.values().filter_map(|found| inviter(state, found));
-    let removed: BTreeSet<&String> =
-        of_tokens.chain(of_join_tokens).chain(of_invitations).filter(was_removed).collect();
-    for name in removed {
-        let left = find(state, &self::makers(state, name));
-        if !left.is_empty() {
-            let words: Vec<&str> = left.iter().map(|one| one.words.trim_end_matches(',')).collect();
-            let warning =
-                Warning::remark(format!("{name} was removed earlier, and left access whose origin is unknown"));
-            let cascade = command!("posthousectl user remove", name, "--cascade");
-            doubts.push(warning.because(words.join("; ")).remedy("to end it", cascade));
-        }
-    }
-    doubts
-}
-
-/// The people whose certificate or last invitation has passed through the hands of the person.
-fn people(state: &ClusterState, makers: &[String]) -> Option<Warning> {
-    let mut inviters = BTreeMap::new();
-    for record in state.audit.values() {
-        if let Some(AuditEvent::Invited { user }) = record.event() {
-            inviters.insert(user, &record.who);
-        }
-    }
-    let has_passed = |one: &&Administrator| {
-        let inviter = inviters.get(&one.name).copied().unwrap_or(&one.created_by);
-        !one.public_key.is_empty() && makers.contains(&one.created_by)
-            || !one.password_phc.is_empty() && makers.contains(inviter)
-    };
-    let all = state.administrators.values().map(|found| &found.value);
-    let others = all.filter(|one| one.is_active(now_ms()) && !makers.contains(&one.name));
-    let names: Vec<String> =
-        others.filter(has_passed).map(|one| format!("{} ({})", one.name, one.role_name())).collect();
-    if names.is_empty() {
-        return None;
-    }
-    let summary =
-        format!("these people got their certificate or invitation from {}, and keep their access", makers.first()?);
-    let reset = command!("posthousectl user invite NAME --end-password");
-    Some(
-        Warning::remark(summary)
-            .because(names.join(", "))
-            .remedy("if another person may have chosen a password", reset),
-    )
-}
-
-/// Who has made this sign-in, if it is an invitation. Only the history has that.
-fn inviter<'a>(state: &'a ClusterState, found: &Versioned<SignIn>) -> Option<&'a String> {
-    if found.value.kind != SignInKind::Invitation {
-        return None;
-    }
-    let inviter = state.audit.get(&found.revision).map(|record| &record.who);
-    inviter.or_else(|| Some(&state.administrators.get(&found.value.user)?.value.created_by))
+    removed.into_iter().map(notice).collect()
 }

@@ -5,6 +5,7 @@ pub(super) mod administrators;
 pub(super) mod authority;
 pub(super) mod backup;
 pub(super) mod derived_access;
+mod device_access;
 pub(super) mod drain;
 pub(super) mod formation;
 pub(super) mod front_link;

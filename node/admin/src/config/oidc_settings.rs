@@ -9,7 +9,6 @@ use tonic::Status;
 
 use crate::context::Context;
 use crate::problem::{internal, invalid, not_found};
-use crate::rights::missing_for_oidc;
 
 const SECRET_BYTES_MAX: usize = 1024;
 const EXAMPLE: &str =
@@ -69,7 +68,7 @@ pub(crate) fn complete(
         ))
         .step("let oidc_role_claim name roles or groups")
     });
-    let lacking = match missing_for_oidc(&after) {
+    let lacking = match after.missing_for_oidc() {
         Some("oidc_issuer") => None,
         Some(key) => {
             let warning = Warning::remark(format!("a sign-in by OpenID Connect also needs {key}"));

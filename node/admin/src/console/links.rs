@@ -6,15 +6,14 @@ use posthouse_client::advice;
 use posthouse_core::pki::{random, sha256_hex};
 use posthouse_core::raft::ProposeError;
 use posthouse_policy::advice::{Warning, WarningKind, command};
-use posthouse_policy::secret::HashedPassword;
-use posthouse_policy::state::{Administrator, Change, Feature, NewSignIn, SignIn, SignInKind};
+use posthouse_policy::state::{Change, Extent, Feature, NewSignIn, SignIn, SignInKind, Withdrawal};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
 
 use crate::cluster::administrators;
-use crate::cluster::derived_access::{self, Sessions};
+use crate::cluster::derived_access;
 use crate::context::Context;
 use crate::problem::{invalid, not_committed, not_found, reject};
 use crate::rights::{Actor, Right};
@@ -150,10 +149,10 @@ async fn end_password(
 ) -> Result<v1::WriteReply, Status> {
     let view = context.view();
     let found = view.state.administrators.get(user).ok_or_else(|| not_found(code::USER_NOT_FOUND, "user", user))?;
-    let administrator = Administrator { password_phc: HashedPassword::default(), ..found.value.clone() };
-    let change = Change::PutAdministrator { create: false, administrator };
+    let change = Change::PutAdministrator { create: false, administrator: found.value.with_ended_password() };
+    let withdrawal = Withdrawal { name: user.to_owned(), change: Some(change), extent: Extent::Sessions };
     let options = v1::WriteOptions { if_revision: Some(found.revision), cascade: false, ..options };
-    let mut reply = derived_access::withdraw(context, actor, options, user, Some(change), Sessions::End).await?;
+    let mut reply = derived_access::withdraw(context, actor, options, withdrawal).await?;
 
     let fate = if reply.dry_run { "would end" } else { "has ended" };
     let ended =

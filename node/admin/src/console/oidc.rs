@@ -19,7 +19,6 @@ use tokio::time::Instant;
 
 use super::claims::Claims;
 use super::id_token::{Expected, verify};
-use crate::rights::missing_for_oidc;
 
 /// Where the provider sends the browser back to.
 const RETURN_PATH: &str = "/sign-in/oidc/return";
@@ -154,7 +153,7 @@ impl Provider {
 
     /// OpenID Connect Discovery §4.
     async fn description(&self, settings: &Settings) -> Result<Arc<Value>, String> {
-        if let Some(key) = missing_for_oidc(settings) {
+        if let Some(key) = settings.missing_for_oidc() {
             return Err(format!("the setting {key} is empty"));
         }
         let (issuer, mut kept) = (&settings.oidc_issuer, self.description.lock().await);

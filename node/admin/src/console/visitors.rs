@@ -9,9 +9,11 @@ use posthouse_core::counts::Counts;
 use posthouse_core::pki::{random, sha256_hex};
 use posthouse_core::rpc::peer;
 use posthouse_outbound::Outbound;
-use posthouse_policy::credential::{hash, verify_any};
+use posthouse_policy::credential::{hash, verify, verify_any};
 use posthouse_policy::secret::HashedPassword;
-use posthouse_policy::state::{Administrator, Change, ClusterState, NewSignIn, SignInKind, Versioned};
+use posthouse_policy::state::{
+    Administrator, Change, ClusterState, Extent, Feature, NewSignIn, SignInKind, Versioned, Withdrawal,
+};
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1;
 use posthouse_proto::v1::visitors_server::Visitors;
@@ -23,11 +25,12 @@ use tonic::{Request, Response, Status};
 use super::links::new_sign_in;
 use super::oidc::{Person, Provider, has_begun};
 use crate::cluster::administrators::check_name;
+use crate::cluster::derived_access;
 use crate::context::Context;
 use crate::peers::await_revision;
 use crate::problem::{carried, problem, reject, status};
 use crate::records::audit;
-use crate::rights::{Actor, Right, authorize, bearer, missing_for_oidc, signed_in};
+use crate::rights::{Actor, Right, authorize, bearer, signed_in};
 use crate::write::write;
 
 /// How long a sign-in waits for its turn to hash a password.
@@ -90,7 +93,7 @@ impl VisitorsService {
         }
         let mut people = view.state.administrators.values().filter(|found| found.value.name.eq_ignore_ascii_case(user));
         let found = view.state.administrators.get(user).or_else(|| people.next());
-        let phc = found.map(|found| found.value.password_phc.clone()).filter(|phc| !phc.is_empty());
+        let phc = found.filter(|found| found.value.has_password()).map(|found| found.value.password_phc.clone());
         // Without a hash this takes as long as with a wrong password.
         let (counts, name) = (self.counts.clone(), counted_name(user));
         let is_right = run_blocking(move || {
@@ -132,8 +135,17 @@ impl VisitorsService {
             if let Some(cause) = refusal_for_console(&link.user, &password) {
                 return Err(unusable(cause));
             }
+            let person = view.state.administrators.get(&link.user);
+            let last_phc = person.map(|found| found.value.last_password_phc().to_owned()).unwrap_or_default();
             let turn = self.turn().await?;
-            let (hashed, _turn) = run_blocking(move || (hash(password.as_bytes(), &random()), turn)).await;
+            let (is_repeated, hashed, _turn) = run_blocking(move || {
+                let is_repeated = !last_phc.is_empty() && verify(password.as_bytes(), &last_phc);
+                (is_repeated, hash(password.as_bytes(), &random()), turn)
+            })
+            .await;
+            if is_repeated {
+                return Err(unusable("it is your old password, which another person may know".to_owned()));
+            }
             proof.password_phc = Some(hashed.map_err(|error| unusable(error.to_string()))?);
         }
         Ok(proof)
@@ -202,8 +214,7 @@ impl VisitorsService {
         };
         let user = administrator.name.clone();
         if found.is_none_or(|found| found.value != administrator) {
-            let change = Change::PutAdministrator { create: found.is_none(), administrator };
-            self.change("oidc", &source.to_string(), found.map(|found| found.revision), change).await?;
+            self.store_person(found, administrator, &source.to_string()).await?;
         }
         Ok(Proof { user, revision: None, spends: None, password_phc: None })
     }
@@ -215,12 +226,8 @@ impl VisitorsService {
         found: &Versioned<Administrator>,
         from: &str,
     ) -> Result<(), Status> {
-        let change = Change::PutAdministrator {
-            create: false,
-            administrator: Administrator { has_lost_role: true, ..found.value.clone() },
-        };
-        if state.supports(&change) && !found.value.has_lost_role {
-            self.change("oidc", from, Some(found.revision), change).await?;
+        if state.has(Feature::WithdrawnRoles) && !found.value.has_lost_role {
+            self.store_person(Some(found), Administrator { has_lost_role: true, ..found.value.clone() }, from).await?;
         }
         for (sha256, sign_in) in state.sign_ins.iter() {
             if sign_in.value.user == found.value.name {
@@ -230,22 +237,29 @@ impl VisitorsService {
         Ok(())
     }
 
+    /// Stores a person as the provider describes them. A role that the provider takes away ends what stems from it.
+    async fn store_person(
+        &self,
+        found: Option<&Versioned<Administrator>>,
+        administrator: Administrator,
+        from: &str,
+    ) -> Result<(), Status> {
+        let name = administrator.name.clone();
+        let if_revision = found.map(|found| found.revision);
+        let extent = found.map_or(Extent::Nothing, |found| Extent::of_change(&found.value, &administrator));
+        let change = Change::PutAdministrator { create: found.is_none(), administrator };
+        if extent == Extent::Nothing {
+            return self.change("oidc", from, if_revision, change).await;
+        }
+        let options = v1::WriteOptions { if_revision, ..v1::WriteOptions::default() };
+        let withdrawal = Withdrawal { name, change: Some(change), extent };
+        derived_access::withdraw(&self.context, &actor("oidc", from), options, withdrawal).await.map(drop)
+    }
+
     /// Makes a change in the name of `user`, and waits for the other nodes.
     async fn change(&self, user: &str, from: &str, if_revision: Option<u64>, change: Change) -> Result<(), Status> {
-        let (who, from) = (user.to_owned(), from.to_owned());
-        let actor = Actor {
-            who,
-            right: Right::View,
-            from,
-            is_member: false,
-            administrator_key: None,
-            signed_in_at_ms: None,
-            is_for_page: true,
-            repeats_secrets: true,
-            trial: None,
-        };
         let options = v1::WriteOptions { if_revision, ..v1::WriteOptions::default() };
-        let revision = write(&self.context, &actor, Some(options), change, vec![]).await?.revision;
+        let revision = write(&self.context, &actor(user, from), Some(options), change, vec![]).await?.revision;
         await_revision(&self.context, &v1::AwaitRevisionRequest { revision, timeout_ms: NODES_TIMEOUT_MS }).await;
         Ok(())
     }
@@ -257,7 +271,8 @@ impl Visitors for VisitorsService {
         let (view, raft) = (self.context.view(), self.context.raft.status());
         let (state, settings) = (&view.state, &view.state.settings);
         // The provider sends the browser back to `console_url`, so the cookie of the sign-in must be set there.
-        let oidc_url = missing_for_oidc(settings)
+        let oidc_url = settings
+            .missing_for_oidc()
             .map_or_else(|| format!("{}/sign-in/oidc", settings.console_url.trim_end_matches('/')), |_| String::new());
         let stranger = v1::Visitor {
             has_passwords: settings.console_passwords,
@@ -334,6 +349,21 @@ impl Visitors for VisitorsService {
         let actor = authorize(&self.context, &request, Right::View)?;
         audit::page(&self.context, &actor, request.into_inner()).await?;
         Ok(Response::new(v1::RecordReply {}))
+    }
+}
+
+/// The author of the changes that a sign-in makes.
+pub(crate) fn actor(user: &str, from: &str) -> Actor {
+    Actor {
+        who: user.to_owned(),
+        right: Right::View,
+        from: from.to_owned(),
+        is_member: false,
+        administrator_key: None,
+        signed_in_at_ms: None,
+        is_for_page: true,
+        repeats_secrets: true,
+        trial: None,
     }
 }
 

@@ -219,8 +219,8 @@ impl Ending {
                 format!("the certificate of administrator {name}"),
                 "nodes refuse it",
                 vec![
-                    run(command!("posthousectl user remove", name)),
-                    Remedy::run("then", command!("posthousectl user add", name)),
+                    Remedy::run("on a node", command!("sudo posthousectl user remove", name, "--keep-access")),
+                    Remedy::run("then", command!("sudo posthousectl user add", name, "--role ROLE")),
                 ],
             ),
             Kind::Ca => (

@@ -180,6 +180,10 @@ impl Member {
     }
 
     pub(crate) async fn start(dir: &Path) -> Self {
+        Self::start_at_level(dir, LEVEL).await
+    }
+
+    pub(crate) async fn start_at_level(dir: &Path, level: u32) -> Self {
         let now = OffsetDateTime::now_utc();
         let (authority, ca_key) = Authority::create("test", CLUSTER, now).unwrap();
         let own = shown(authority.issue_identity(IdentityRole::Node, "n1", now).unwrap(), authority.ca_pem());
@@ -206,6 +210,7 @@ impl Member {
         raft.bootstrap("n1", &address).await.unwrap();
         let mut init = init_cluster("n1", &address);
         if let Change::InitCluster(new) = &mut init.change {
+            new.facts.level = level;
             new.facts.ca_pem = authority.ca_pem().to_owned();
             new.facts.sealed_ca_key = data_key.seal(CA_KEY_CONTEXT, &ca_key).unwrap();
         }
@@ -354,7 +359,7 @@ impl Member {
     }
 
     /// A channel to this member without a client certificate.
-    fn channel_of_nobody(&self) -> Channel {
+    pub(crate) fn channel_of_nobody(&self) -> Channel {
         join_channel(&self.address, &ca_sha256(self.authority.ca_pem()).unwrap()).unwrap()
     }
 

@@ -4,3 +4,4 @@ pub(crate) mod access;
 mod dry_run;
 mod roles;
 mod safe_defaults;
+mod withdrawal;

@@ -1,15 +1,13 @@
-//! What a browser may not change: it may have been left open, and its user may have no shell. The rules compare the
+//! What a browser may not change: it may have been left open. The rules compare the
 //! state before and after a change, so they hold for an undo too. Tokens and certificates are exempt, so that no
 //! script stops.
 
 use posthouse_policy::state::{
     Administrator, AdministratorRole, Change, ClusterState, Command, Settings, SignInKind, StateView, apply,
 };
-use posthouse_storage::journal::DAY_MS;
 use tonic::Status;
 
-use crate::problem::reject;
-use crate::rights::{Actor, missing_for_oidc};
+use crate::rights::Actor;
 
 /// Refuses the command of a browser if it breaks a rule.
 pub(super) fn check(actor: &Actor, view: &StateView, command: &Command) -> Result<(), Status> {
@@ -30,6 +28,7 @@ pub(super) fn check(actor: &Actor, view: &StateView, command: &Command) -> Resul
         }
         Change::PutAdministrator { .. }
         | Change::DeleteAdministrator { .. }
+        | Change::Withdraw(_)
         | Change::SetSettings { .. }
         | Change::Undo { .. }
         | Change::Rollback { .. } => {
@@ -48,43 +47,18 @@ fn compare(actor: &Actor, before: &ClusterState, after: &ClusterState, now_ms: i
     if sign_in_settings(&before.settings) != sign_in_settings(&after.settings) {
         actor.needs_fresh_sign_in("a change of how people sign in")?;
     }
-    keep_an_admin(before, after, now_ms)
-}
-
-/// Refuses a change after which no person can act as admin. A token does not count, because it opens no console, nor does
-/// an invitation that may never be accepted.
-pub(crate) fn keep_an_admin(before: &ClusterState, after: &ClusterState, now_ms: i64) -> Result<(), Status> {
-    if locks_out(before, after, now_ms) {
-        return Err(reject("PH-USER-006", "no admin would be left", "no other person with the role admin can sign in"));
-    }
     Ok(())
-}
-
-/// Whether the last admin loses access, now or within a day.
-pub(crate) fn locks_out(before: &ClusterState, after: &ClusterState, now_ms: i64) -> bool {
-    let has_admin = |state: &ClusterState, at_ms| {
-        state.administrators.values().any(|found| can_act(&found.value, &state.settings, at_ms))
-    };
-    [now_ms, now_ms + DAY_MS].into_iter().any(|at_ms| has_admin(before, at_ms) && !has_admin(after, at_ms))
-}
-
-fn can_act(person: &Administrator, settings: &Settings, now_ms: i64) -> bool {
-    let has_password = settings.console_passwords && !person.password_phc.is_empty();
-    let has_provider = !person.oidc_subject.is_empty() && missing_for_oidc(settings).is_none();
-    person.role == AdministratorRole::Admin
-        && person.is_active(now_ms)
-        && (has_password || has_provider || !person.public_key.is_empty())
 }
 
 /// Whether `new` is an admin who was none `before`, or had another secret or an earlier end.
 fn gains_admin(before: &ClusterState, new: &Administrator, now_ms: i64) -> bool {
     let is_admin = |one: &Administrator| one.role == AdministratorRole::Admin && one.is_active(now_ms);
     let end_ms = |one: &Administrator| one.expires_at_ms.unwrap_or(i64::MAX);
-    let had_as_much = before.administrators.get(&new.name).map(|found| &found.value).is_some_and(|old| {
-        is_admin(old)
-            && (&old.token_sha256, &old.public_key) == (&new.token_sha256, &new.public_key)
-            && end_ms(old) >= end_ms(new)
-    });
+    let had_as_much = before
+        .administrators
+        .get(&new.name)
+        .map(|found| &found.value)
+        .is_some_and(|old| is_admin(old) && !new.has_new_keys(old) && end_ms(old) >= end_ms(new));
     is_admin(new) && !had_as_much
 }
 

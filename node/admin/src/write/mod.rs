@@ -1,7 +1,8 @@
 //! Proposes changes to the cluster. A dry run applies the change to a copy of the state. A change is repeated if its
 //! object changed between read and write.
 
-pub(crate) mod browser_guard;
+mod admin_guard;
+mod browser_guard;
 pub(crate) mod catch_up;
 pub(crate) mod differences;
 pub(crate) mod public_suffix;
@@ -62,6 +63,8 @@ pub(super) async fn write(
         public_suffix::check_rollback(&context.view(), &command)?;
     }
     browser_guard::check(actor, &actor.view(context), &command)?;
+    let checked = actor.view(context);
+    admin_guard::check(actor, &checked, &command)?;
     if dry_run {
         context.raft.check(&command).map_err(|error| not_committed(&error))?;
     }
@@ -87,9 +90,15 @@ pub(super) async fn write(
         }
         (revision, outcome)
     } else {
+        let before = &checked.state;
+        let unsure = admin_guard::needs_check_afterwards(actor, before, &command.change).then(|| command.clone());
+        let command = admin_guard::guarded(actor, before, command);
         let committed = context.raft.propose(command).await.map_err(|error| not_committed(&error))?;
         // The leader answers before a follower has applied the change, and the caller's next request reads it here.
         context.raft.await_published(committed.revision, CATCH_UP_TIMEOUT).await;
+        if let (Some(command), Outcome::Applied { changed: true, .. }) = (unsure, &committed.outcome) {
+            admin_guard::check_afterwards(context, before, command).await?;
+        }
         (committed.revision, committed.outcome)
     };
     warnings.extend(outcome.warnings());

@@ -4,7 +4,6 @@ use http::StatusCode;
 use maud::{Markup, html};
 use posthouse_client::words::Tone;
 use posthouse_client::{advice, parse};
-use posthouse_policy::advice::WarningKind;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
@@ -142,44 +141,49 @@ pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {
     Ok(Plan { details: html! { (plan.details) (reviewed_revision(visit, person.revision)) }, ..plan })
 }
 
-/// Offers to end what stems from the person, or with the field `cascade` makes that a part of the plan.
+/// Ties the confirmation to the access that the review has shown to end, and offers to keep that access.
 async fn with_derived_access(visit: &Visit, plan: Plan) -> Result<Plan, Failure> {
     let options = v1::WriteOptions { dry_run: true, ..write_options(visit)? };
-    let is_cascade = options.cascade;
+    let command = plan.command.switch("cascade", options.cascade).switch("keep-access", options.keep_access);
+    let plan = Plan { command, ..plan };
+    let keeps_access = options.keep_access;
     let Ok(Outcome::Written(tried, _)) = plan.call.clone().make(visit, options).await else {
         // The step itself shows the refusal.
         return Ok(plan);
     };
     let warnings = advice::of_change(&tried);
-    let other_review = |cascade| visit.here(&[("cascade", cascade), ("step", "review"), ("reviewed_plan", "")]);
+    let derived = warnings.iter().filter(|warning| advice::is_lasting_access(warning));
+    let objects: Vec<&str> = derived.map(|warning| warning.object.as_str()).collect();
+    let other_review =
+        |keep| visit.here(&[("keep_access", keep), ("cascade", ""), ("step", "review"), ("reviewed_plan", "")]);
 
-    if !is_cascade {
+    if keeps_access {
         let details = html! {
-            @if warnings.iter().any(|warning| advice::is(warning, WarningKind::AccessStays)) {
-                div.row { a.button href=(other_review("true")) { "End these too" } span.muted.small { "Scripts that use these tokens stop." } }
-            }
+            @if !objects.is_empty() { div.row { a.button href=(other_review("")) { "End these too" } } }
         };
-        return Ok(Plan { details, expected: Some(WarningKind::AccessStays), ..plan });
+        return Ok(Plan { details, ..plan });
     }
 
-    // Sessions come and go, and no script needs them.
-    let derived = warnings.iter().filter(|one| advice::is(one, WarningKind::DerivedAccess));
-    let objects: Vec<&str> =
-        derived.map(|one| one.object.as_str()).filter(|path| !path.starts_with("session/")).collect();
-    let reviewed: Vec<&str> = visit.params.text("reviewed_plan").split(' ').collect();
-    if visit.params.text("step") == "apply" && objects.iter().any(|object| !reviewed.contains(object)) {
+    if let Some(reviewed) = visit.params.exact("reviewed_plan")
+        && visit.params.text("step") == "apply"
+        && objects.iter().any(|object| !reviewed.split(' ').any(|shown| shown == *object))
+    {
         let cause = "a token or invitation was made since; nothing was changed, so review it again";
         return Err(Failure::new(StatusCode::CONFLICT, "the change differs from its review", cause));
     }
     let details = html! {
-        div.row { a.button href=(other_review("")) { "Let these keep working" } }
+        @if !objects.is_empty() {
+            div.row { a.button href=(other_review("true")) { "Let these keep working" } span.muted.small { "Otherwise scripts that use these tokens stop." } }
+        }
         input type="hidden" name="reviewed_plan" value=(objects.join(" "));
     };
+    if objects.is_empty() {
+        return Ok(Plan { details, ..plan });
+    }
     Ok(Plan {
         title: format!("{}, and end what they made", plan.title),
-        command: plan.command.switch("cascade", true),
         details,
-        undo: Undo::Impossible("Tokens and invitations cannot be restored."),
+        undo: Undo::Impossible("What ends with them cannot be restored."),
         ..plan
     })
 }

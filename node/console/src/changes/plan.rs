@@ -151,6 +151,7 @@ pub(super) fn write_options(visit: &Visit) -> Result<WriteOptions, Failure> {
         if_revision: visit.params.parsed("if_revision")?,
         dry_run: false,
         cascade: visit.params.text("cascade") == "true",
+        keep_access: visit.params.text("keep_access") == "true",
         names_devices: false,
         // A link cannot tick the box.
         accept_risk: visit.is_post && !visit.params.text("accept_risk").is_empty(),

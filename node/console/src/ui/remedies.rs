@@ -50,6 +50,7 @@ const BUTTONS: &[(&str, &str, &str, Takes)] = &[
     ("allowlist remove", "Open the connector", "/connector", Takes::Name("name")),
     ("allowlist lint", "Open connectors", "/connectors", Takes::Nothing),
     ("credential set", "Edit the login", "/change/edit-login", Takes::Name("user")),
+    ("credential disable", "Edit the login", "/change/edit-login", Takes::Name("user")),
     ("credential", "Open logins", "/logins", Takes::Nothing),
     ("route add", "Add a route", "/change/new-route", Takes::Nothing),
     ("route show", "Edit the route", "/change/edit-route", Takes::Name("name")),
@@ -59,6 +60,7 @@ const BUTTONS: &[(&str, &str, &str, Takes)] = &[
     ("alias", "Open aliases", "/aliases", Takes::Nothing),
     ("dkim", "Open DKIM", "/dkim", Takes::Nothing),
     ("directory", "Open directories", "/directories", Takes::Nothing),
+    ("alert remove", "Remove the alert", "/change/remove-alert", Takes::Name("name")),
     ("alert", "Open alerts", "/alerts", Takes::Nothing),
     ("tls import", "Import a certificate", "/change/import-certificate", Takes::Nothing),
     ("backup create", "Save a backup", "/backup", Takes::Nothing),
@@ -66,6 +68,7 @@ const BUTTONS: &[(&str, &str, &str, Takes)] = &[
     ("history list", "Open history", "/history", Takes::Nothing),
     ("user remove", "Open people", "/people", Takes::Nothing),
     ("api-token", "Open API tokens", "/tokens", Takes::Nothing),
+    ("user invite", "Open people", "/people", Takes::Nothing),
     ("user set", "Open people", "/people", Takes::Nothing),
 ];
 

@@ -23,6 +23,7 @@ use super::changes::sign_ins;
 use super::changes::{address_maps, administrators};
 use super::changes::{atomic, many_connectors, narrow};
 use super::changes::{dkim, fronts, losses, missing};
+use super::changes::{last_admin, withdrawal};
 use super::history;
 use super::kinds::{self, alerts, changes_of_rows, directories};
 use super::refusals::{denied, exists, invalid, missing_from, not_found, revision_moved, uninitialised};
@@ -279,6 +280,8 @@ impl Change {
                 administrators::put(state, command, revision, *create, administrator)
             }
             Self::DeleteAdministrator { name } => administrators::delete(state, command, name),
+            Self::Withdraw(wanted) => withdrawal::withdraw(state, command, revision, wanted),
+            Self::ByAdmin(change) => last_admin::by_admin(state, command, revision, change),
             Self::PutSignIn(new) => sign_ins::put(state, command, revision, new),
             Self::EndSignIn { sha256 } => Ok(sign_ins::end(state, sha256)),
             Self::PutDkim { dkim } => dkim::put(state, command, revision, dkim),
@@ -514,8 +517,9 @@ fn create_credentials(
     revision: u64,
     credentials: &[crate::credential::Credential],
 ) -> Result<Done, Refusal> {
-    let first = credentials.first().map_or("", |credential| &credential.user);
-    let mut all = Done { what: format!("created {} credentials, {first} first", credentials.len()), ..Done::default() };
+    let first = credentials.first().map(|credential| credential.user.clone()).unwrap_or_default();
+    let what = AuditEvent::CreatedCredentials { count: credentials.len(), first }.to_string();
+    let mut all = Done { what, ..Done::default() };
     for credential in credentials {
         let done = put_credential(state, command, revision, true, credential)?;
         all.touched.extend(done.touched);

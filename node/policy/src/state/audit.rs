@@ -24,6 +24,10 @@ pub enum AuditEvent {
     Connectors { counts: BTreeMap<AuditVerb, usize>, first: String },
     /// `user invite`.
     Invited { user: String },
+    /// A person has used an invitation.
+    SetPassword { user: String },
+    /// `credential create --from-file`.
+    CreatedCredentials { count: usize, first: String },
     /// `node remove`.
     RemovedNode { name: String, id: u64 },
     /// The label with which a drained node moves its queue was set or removed.
@@ -71,6 +75,14 @@ impl AuditEvent {
         }
         if let Some(user) = text.strip_prefix("invited user ") {
             return Some(Self::Invited { user: user.to_owned() });
+        }
+        if let Some(user) = text.strip_prefix("set the password of user ") {
+            return Some(Self::SetPassword { user: user.to_owned() });
+        }
+        if let Some((count, rest)) = text.strip_prefix("created ").and_then(|rest| rest.split_once(" credentials, "))
+            && let Ok(count) = count.parse()
+        {
+            return Some(Self::CreatedCredentials { count, first: rest.strip_suffix(" first")?.to_owned() });
         }
         if let Some(rest) = text.strip_prefix("removed node ") {
             let (name, id) = rest.strip_suffix(')')?.rsplit_once(" (")?;
@@ -130,6 +142,8 @@ impl fmt::Display for AuditEvent {
             Self::MovesQueue { node, is_on: true } => write!(f, "node {node} has label move-queue=yes"),
             Self::MovesQueue { node, is_on: false } => write!(f, "node {node} has no label move-queue"),
             Self::Invited { user } => write!(f, "invited user {user}"),
+            Self::SetPassword { user } => write!(f, "set the password of user {user}"),
+            Self::CreatedCredentials { count, first } => write!(f, "created {count} credentials, {first} first"),
             Self::RemovedNode { name, id } => write!(f, "removed node {name} ({id})"),
             Self::QueueRule { is_made, id, rule } => {
                 write!(f, "{} queue rule {id}: {rule}", if *is_made { "made" } else { "ended" })
@@ -224,6 +238,8 @@ mod tests {
                 "added ranges to 1 and changed 2 and created 3 and deleted 4 and removed ranges from 5 connectors, erp first",
                 connectors(&[(RemovedRanges, 5), (Deleted, 4), (Created, 3), (Changed, 2), (AddedRanges, 1)], "erp"),
             ),
+            ("created 3 credentials, erp first", AuditEvent::CreatedCredentials { count: 3, first: "erp".to_owned() }),
+            ("set the password of user anna", AuditEvent::SetPassword { user: "anna".to_owned() }),
             ("removed node n2 (2)", AuditEvent::RemovedNode { name: "n2".to_owned(), id: 2 }),
             ("made queue rule 36: hold letters from a@b.example", rule(true, "hold letters from a@b.example")),
             ("ended queue rule 36: hold every letter", rule(false, "hold every letter")),
@@ -240,7 +256,6 @@ mod tests {
             "undid revision 7: deleted credential erp",
             "removed 10.0.0.1 from connector erp",
             "created join token 434312f1ce0e for a voter",
-            "created 3 credentials, erp first",
             "changed the DKIM keys of corp.example: ph20261226 signs",
             "changed user anna (operator)",
         ] {

@@ -14,6 +14,7 @@ use super::changes::missing::{LossSearch, Missing};
 use super::changes::refresh_token::RefreshToken;
 use super::changes::shadow::TakeoverReason;
 use super::changes::sign_ins::NewSignIn;
+use super::changes::withdrawal::Withdrawal;
 use super::kinds::alerts::OpenWarnings;
 use super::kinds::directories::AccountChanges;
 use super::level::LEVEL;
@@ -394,6 +395,11 @@ pub enum Change {
     DeleteAdministrator {
         name: String,
     },
+    /// Replaces or deletes an administrator, and ends the access that stems from them. Feature level 6.
+    Withdraw(Box<Withdrawal>),
+    /// A change that is refused if it locks out the last admin, or if [`Command::who`] is no admin any more. Feature
+    /// level 6.
+    ByAdmin(Box<Self>),
     /// Opens a session of the console, or stores a link to it.
     PutSignIn(NewSignIn),
     /// Ends a session of the console.

@@ -67,6 +67,8 @@ pub enum Feature {
     KeptLabels,
     /// Searches are a kind of record of their own. Older nodes would neither show nor delete that kind.
     SearchRecords,
+    /// Access ends with its owner in one change, `apply` keeps the last admin, and a password names its inviter.
+    Withdrawals,
 }
 
 impl Feature {
@@ -92,6 +94,7 @@ impl Feature {
             | Self::WithdrawnRoles
             | Self::NotedDisabling => 4,
             Self::Lineages | Self::LossSearch | Self::KeptLabels | Self::SearchRecords => 5,
+            Self::Withdrawals => 6,
         }
     }
 
@@ -200,6 +203,8 @@ impl Change {
                 keys.map(|key| key.level).max().unwrap_or(FIRST)
             }
             Self::PutAdministrator { administrator, .. } => administrator.level(),
+            Self::Withdraw(withdrawal) => withdrawal.change.iter().map(Self::level).fold(6, u32::max),
+            Self::ByAdmin(change) => change.level().max(6),
             Self::PutAddressRules { rules, .. } if rules.iter().flat_map(|(_, rule)| rule).any(AddressRule::drops) => 4,
             Self::PutRoute { route, .. } if has_subdomains(&route.senders) => 4,
             Self::PutCredential { credential, .. } if has_subdomains(&credential.senders.0) => 4,

@@ -1,6 +1,8 @@
 //! The replicated cluster state: its objects, all possible changes, and `apply`. Pure and deterministic: no I/O, no
 //! clock, no randomness, no iteration in hash order. The same log gives the same bytes on every node.
 
+#[cfg(test)]
+mod access_tests;
 mod apply;
 mod audit;
 mod certificate_name;
@@ -35,6 +37,7 @@ pub use certificate_name::CertificateName;
 pub use changes::address_maps::{ADDRESS_RULES_MAX, RULES_OF_CHANGE_MAX};
 pub use changes::authority::NewAuthority;
 pub use changes::connectors::{ALLOWLIST_ENTRIES_MAX, CONNECTORS_MAX};
+pub use changes::derived_access::{AccessKind, DerivedAccess};
 pub use changes::dkim::{DkimDomain, DkimKey};
 pub use changes::losses::{Disk, Loss, Losses};
 pub use changes::many_connectors::{CONNECTORS_OF_CHANGE_MAX, ChangePart};
@@ -45,6 +48,7 @@ pub use changes::reach::Reach;
 pub use changes::refresh_token::RefreshToken;
 pub use changes::shadow::{FIRST_EPOCH, ShadowAssignment, Takeover, TakeoverReason};
 pub use changes::sign_ins::{NewSignIn, SignIn, SignInKind};
+pub use changes::withdrawal::{Extent, Fates, Withdrawal};
 pub use command::{
     COMMAND_VERSION, Change, Command, CommandDecodeError, KeyHolder, NewCluster, Outcome, Refusal, RefusalKind,
     RelayGain,

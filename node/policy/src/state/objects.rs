@@ -386,10 +386,12 @@ pub struct Administrator {
     pub expires_at_ms: Option<i64>,
     #[serde(default)]
     pub disabled: bool,
+    /// Who has created the administrator, or has issued their certificate or token since.
     pub created_by: String,
     /// When, in unix milliseconds.
     pub created_at_ms: i64,
-    /// The argon2id hash of the password for the console; empty: none. Feature level 3.
+    /// The argon2id hash of the password for the console; empty: none. After a `!`, the hash of a password that has
+    /// ended. Feature level 3.
     #[serde(default, skip_serializing_if = "HashedPassword::is_empty")]
     pub password_phc: HashedPassword,
     /// Issuer and subject at the OpenID provider, separated by a space; empty: the person is not from there. Feature
@@ -402,7 +404,13 @@ pub struct Administrator {
     /// The only right, instead of the role: to replace the certificate with this name. Feature level 3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub certificate: String,
+    /// Who has made the invitation that set the password; empty: only the audit log may have that. Feature level 6.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub password_by: String,
 }
+
+/// Begins a hash that no password matches, as in `/etc/shadow`.
+const ENDED_PASSWORD: char = '!';
 
 impl Administrator {
     /// The role as it is shown.
@@ -417,10 +425,53 @@ impl Administrator {
         !self.token_sha256.is_empty() && self.public_key.is_empty()
     }
 
+    /// Whether this is a script, and no person who was given a token.
+    #[must_use]
+    pub fn is_only_token(&self) -> bool {
+        self.is_script() && self.password_phc.is_empty() && self.oidc_subject.is_empty()
+    }
+
+    /// Whether there is a certificate or a token.
+    #[must_use]
+    pub fn has_keys(&self) -> bool {
+        !(self.public_key.is_empty() && self.token_sha256.is_empty())
+    }
+
+    /// Whether there is a certificate or a token that `old` lacks.
+    #[must_use]
+    pub fn has_new_keys(&self, old: &Self) -> bool {
+        let keys = [(&self.public_key, &old.public_key), (&self.token_sha256, &old.token_sha256)];
+        keys.into_iter().any(|(new, old)| !new.is_empty() && new != old)
+    }
+
+    /// Whether there is a password that has not ended.
+    #[must_use]
+    pub fn has_password(&self) -> bool {
+        !self.password_phc.is_empty() && !self.password_phc.starts_with(ENDED_PASSWORD)
+    }
+
+    /// The hash of the newest password, also if that has ended; empty: there never was a password.
+    #[must_use]
+    pub fn last_password_phc(&self) -> &str {
+        self.password_phc.trim_start_matches(ENDED_PASSWORD)
+    }
+
+    /// The person without a password. Its hash stays, so that the same password is not chosen again.
+    #[must_use]
+    pub fn with_ended_password(&self) -> Self {
+        let mut person = self.clone();
+        if self.has_password() {
+            person.password_phc.0.insert(0, ENDED_PASSWORD);
+        }
+        person
+    }
+
     /// The lowest feature level of a cluster that can store this.
     pub(super) fn level(&self) -> u32 {
         let newer = [&self.password_phc.0, &self.oidc_subject, &self.certificate];
-        if self.has_lost_role {
+        if !self.password_by.is_empty() {
+            6
+        } else if self.has_lost_role {
             4
         } else if self.role == AdministratorRole::Helpdesk || newer.iter().any(|field| !field.is_empty()) {
             3

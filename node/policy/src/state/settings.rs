@@ -220,6 +220,18 @@ impl ClusterState {
 }
 
 impl Settings {
+    /// The first setting that a sign-in by OpenID Connect needs and lacks.
+    #[must_use]
+    pub fn missing_for_oidc(&self) -> Option<&'static str> {
+        let needed = [
+            ("oidc_issuer", self.oidc_issuer.is_empty()),
+            ("oidc_client_id", self.oidc_client_id.is_empty()),
+            ("oidc_roles", self.oidc_roles.is_empty()),
+            ("console_url", self.console_url.is_empty()),
+        ];
+        needed.into_iter().find(|(_, is_missing)| *is_missing).map(|(key, _)| key)
+    }
+
     /// For how long failed messages are kept. Switching that off deletes none before its time.
     #[must_use]
     pub fn keep_failed_for(&self) -> Duration {

@@ -205,7 +205,7 @@ fn the_ca_is_replaced_while_mail_flows(cluster: &mut TestCluster) {
         let (code, said) = away.fails(words);
         assert!(code == 5 && said.contains("CA was replaced") && said.contains("user add"), "{code}: {said}");
     }
-    cluster.ctl.ok(&["user", "remove", "away"]);
+    cluster.ctl.ok(&["user", "remove", "away", "--keep-access"]);
     away.ok(&["context", "remove", "test", "--yes"]);
     let file = cluster.path().join("again.toml");
     cluster.ctl.ok(&["user", "add", "away", "--role", "admin", "--out", file.to_str().unwrap()]);

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use posthouse_tests::clients::visitor::{CONSOLE, Page, Visitor, password};
-use posthouse_tests::{TestCluster, claims, needs};
+use posthouse_tests::{TestCluster, claims, free_port, needs};
 use serde_json::{Value, json};
 
 use super::site::{borrowed, last_change, refusing_route, send, untouched};
@@ -14,15 +14,18 @@ fn access_ends_and_is_on_record() {
     let mut cluster = TestCluster::start_with(CONSOLE);
     claims! {
         cluster;
-        a_removal_names_what_stays_and_its_advice_works,
-        doubtful_access_is_named,
+        a_removal_ends_what_stems_from_the_person,
+        kept_access_is_named_and_can_be_ended,
+        each_interface_ends_access_unless_it_is_kept,
+        the_invitation_that_set_the_password_counts,
         the_console_ends_what_it_has_reviewed,
         a_changed_object_is_reviewed_again,
-        a_lower_role_ends_the_sessions_if_asked,
+        a_lower_role_ends_what_is_above_it,
         a_leaked_password_of_a_person_ends_at_once,
         a_leaked_password_of_a_device_ends_at_once,
         one_action_is_one_entry,
         the_last_admin_stays,
+        of_two_admins_one_stays,
     }
 }
 
@@ -62,7 +65,7 @@ fn signs_in(cluster: &TestCluster, name: &str) -> bool {
     cluster.stranger(2).post("/sign-in", &[("user", name), ("password", &password(name))]).status == 303
 }
 
-fn a_removal_names_what_stays_and_its_advice_works(cluster: &TestCluster) {
+fn a_removal_ends_what_stems_from_the_person(cluster: &TestCluster) {
     let (ctl, anna) = (&cluster.ctl, cluster.invited("anna", "admin"));
     let (token, invitation) = (made(&anna, "new-token", "nightly"), made(&anna, "invite", "friend"));
     let request = json!({"name": "spare", "role": "admin", "create": true, "new_token": true});
@@ -71,54 +74,109 @@ fn a_removal_names_what_stays_and_its_advice_works(cluster: &TestCluster) {
     let unrelated = super::site::token(cluster, "monitoring", "admin");
 
     let before = last_change(ctl);
-    ctl.says("user remove anna --cascade --dry-run", 0, &["token spare (admin), made by nightly, would end"]);
+    ctl.says("user remove anna --dry-run", 0, &["token spare (admin), made by nightly, would end"]);
     assert_eq!(last_change(ctl), before);
     let named = [
-        "token nightly (admin), made by anna, keeps working",
-        "token spare (admin), made by nightly, keeps working",
-        "the invitation of friend, made by anna, keeps working",
+        "token nightly (admin), made by anna, has ended",
+        "token spare (admin), made by nightly, has ended",
+        "the invitation of friend, made by anna, has ended",
         "join token ",
         "the session of anna from 127.0.0.1 has ended",
     ];
     let said = ctl.says("user remove anna", 0, &named);
     assert!(!said.contains("monitoring"), "{said}");
-    assert!(takes_a_backup(cluster, &token), "no script stops unasked");
-
-    ctl.follow(&said, "--cascade");
     assert_eq!([&token, &of_token, &unrelated].map(|token| takes_a_backup(cluster, token)), [false, false, true]);
     assert_eq!(accepts(cluster, &invitation, &password("friend")), 403);
     assert_eq!(ctl.json(&["cluster", "join-token", "list"])["tokens"], json!([]));
+    ctl.says("history list --limit 1 -o json", 0, &["removed user anna, and ended", "token spare", "token nightly"]);
     ctl.says("user remove anna --cascade", 3, &[]);
 }
 
-fn doubtful_access_is_named(cluster: &TestCluster) {
-    let (ctl, karl) = (&cluster.ctl, cluster.invited("karl", "admin"));
+fn kept_access_is_named_and_can_be_ended(cluster: &TestCluster) {
+    let (ctl, jan) = (&cluster.ctl, cluster.invited("jan", "admin"));
     let request = json!({"name": "behind", "role": "admin", "create": true, "new_token": true});
-    call(cluster, &made(&karl, "new-token", "between"), "PutAdministrator", &request).has(200, &[]);
-    ctl.says("user remove between", 0, &[]);
-    cluster.invited("lena", "admin");
-    assert_eq!(accepts(cluster, &made(&karl, "invite", "lena"), "chosen by karl himself"), 303);
+    call(cluster, &made(&jan, "new-token", "between"), "PutAdministrator", &request).has(200, &[]);
+    ctl.says("api-token remove between --dry-run", 0, &["token behind (admin), made by between, would end"]);
+    ctl.says("api-token remove between --keep-access", 0, &["token behind (admin), made by between, keeps working"]);
+    ctl.says("user remove between", 3, &[]);
 
-    let said = ctl.says("user remove karl --cascade", 0, &["token behind (admin), made by between", "lena (admin)"]);
+    let said = ctl.says("user remove jan", 0, &["between was removed earlier", "token behind (admin)"]);
     ctl.follow(&said, "remove between");
     ctl.says("user show behind", 3, &[]);
+}
+
+fn each_interface_ends_access_unless_it_is_kept(cluster: &TestCluster) {
+    let (ctl, olga) = (&cluster.ctl, cluster.invited("olga", "admin"));
+    let script = super::site::token(cluster, "offboarding", "admin");
+    let changes = [
+        ("user remove", "", "DeleteAdministrator", json!({}), "remove-user", ("", "")),
+        ("user disable", "", "PutAdministrator", json!({"disabled": true}), "user", ("verb", "disable")),
+        ("user set", "--role viewer", "PutAdministrator", json!({"role": "viewer"}), "role", ("role", "viewer")),
+    ];
+    for (verb, flags, rpc, mut request, page, field) in changes {
+        for (interface, keeps) in ["command", "api", "console"].into_iter().flat_map(|one| [(one, false), (one, true)])
+        {
+            let name = format!("{page}-{interface}-{keeps}");
+            let child = json!({"name": format!("of-{name}"), "role": "admin", "create": true, "new_token": true});
+            call(cluster, &super::site::token(cluster, &name, "admin"), "PutAdministrator", &child).has(200, &[]);
+            // Each node has the token when this command returns.
+            ctl.says(&format!("user enable {name}"), 0, &[]);
+
+            (request["name"], request["options"]) = (json!(name), json!({"keep_access": keeps}));
+            let fields = [("name", &*name), field, ("keep_access", if keeps { "true" } else { "" }), ("step", "apply")];
+            let flag = if keeps { "--keep-access" } else { "" };
+            let said = match interface {
+                "command" => ctl.says(format!("{verb} {name} {flag} {flags}").trim_end(), 0, &[]),
+                "api" => call(cluster, &script, rpc, &request).has(200, &[]).body.clone(),
+                _ => olga.post(&format!("/change/{page}"), &fields).has(200, &[]).text(),
+            };
+            let fate = if keeps { "keeps working" } else { "has ended" };
+            assert!(said.contains(&format!("of-{name} (admin), made by {name}, {fate}")), "{said}");
+            let listed = call(cluster, &script, "ListAdministrators", &json!({}));
+            assert_eq!(listed.body.contains(&format!("\"of-{name}\"")), keeps, "{name}");
+        }
+    }
+    let both = json!({"name": "olga", "options": {"keep_access": true, "cascade": true}});
+    call(cluster, &script, "DeleteAdministrator", &both).has(400, &["PH-USER-008"]);
+    ctl.says("user remove olga", 0, &[]);
+}
+
+fn the_invitation_that_set_the_password_counts(cluster: &TestCluster) {
+    let (ctl, karl) = (&cluster.ctl, cluster.invited("karl", "admin"));
+    assert_eq!(accepts(cluster, &made(&karl, "invite", "lena"), &password("lena")), 303);
+    let unused = cluster.link("user invite lena");
+    assert!(signs_in(cluster, "lena"));
+
+    ctl.says("user remove karl", 0, &["the password of lena (admin), set with an invitation from karl, has ended"]);
+    assert!(!signs_in(cluster, "lena"));
+    assert_eq!([&password("lena"), "a much better choice"].map(|chosen| accepts(cluster, &unused, chosen)), [400, 303]);
     ctl.says("user remove lena", 0, &[]);
 }
 
 fn the_console_ends_what_it_has_reviewed(cluster: &TestCluster) {
     let (bert, carl) = (cluster.invited("bert", "admin"), cluster.invited("carl", "admin"));
     let first = made(&bert, "new-token", "first");
+    bert.post("/change/new-login", &[("user", "scan@corp.example"), ("step", "apply")]).has(200, &[]);
+    let url = format!("https://localhost:{}/hook", free_port());
+    let alert = json!({"alert": {"name": "berts"}, "url": url, "create": true});
+    call(cluster, &first, "PutAlert", &alert).has(200, &[]);
     let review = carl.get("/change/remove-user?name=bert");
-    review.has(200, &["Token first (admin), made by bert, keeps working"]);
-    let review = follow(&carl, &review, "End these too");
-    review.has(200, &["Token first (admin), made by bert, would end", "user remove bert --cascade"]);
+    review.has(200, &["Token first (admin), made by bert, would end"]);
+    let kept = follow(&carl, &review, "Let these keep working");
+    kept.has(200, &["Token first (admin), made by bert, keeps working", "user remove bert --keep-access"]);
 
     let second = made(&bert, "new-token", "second");
     confirm(&carl, "/change/remove-user", &review).has(409, &["differs from its review"]);
     assert!(takes_a_backup(cluster, &first));
-    let review = carl.get("/change/remove-user?name=bert&cascade=true");
-    confirm(&carl, "/change/remove-user", &review).has(200, &["Token second (admin), made by bert, has ended"]);
+    let result = confirm(&carl, "/change/remove-user", &carl.get("/change/remove-user?name=bert"));
+    let staying =
+        ["Login scan@corp.example, made or changed by bert, keeps", "Alert berts, made or changed by first, keeps"];
+    result.has(200, &["Token second (admin), made by bert, has ended"]).has(200, &staying);
     assert!(!takes_a_backup(cluster, &first) && !takes_a_backup(cluster, &second));
+
+    let advice = result.all_commands().iter().map(|words| format!("posthousectl {words}\n")).collect::<String>();
+    cluster.ctl.follow(&advice, "credential disable scan@corp.example");
+    cluster.ctl.follow(&advice, "alert remove berts");
     cluster.ctl.says("user remove carl", 0, &[]);
 }
 
@@ -141,15 +199,18 @@ fn a_changed_object_is_reviewed_again(cluster: &TestCluster) {
     ctl.says("user remove mia", 0, &[]);
 }
 
-fn a_lower_role_ends_the_sessions_if_asked(cluster: &TestCluster) {
+fn a_lower_role_ends_what_is_above_it(cluster: &TestCluster) {
     let (ctl, dora) = (&cluster.ctl, cluster.invited("dora", "admin"));
     let token = made(&dora, "new-token", "of-dora");
-    ctl.says("user set dora --role operator", 0, &["token of-dora (admin)", "session of dora from 127.0.0.1 keeps"]);
-    assert!(!ctl.says("user set dora --role admin", 0, &[]).contains("of-dora"), "a higher role takes nothing away");
-    assert!(dora.get("/roles").status == 200 && takes_a_backup(cluster, &token));
+    dora.post("/change/new-token", &[("name", "doras-graphs"), ("role", "viewer"), ("step", "apply")]).has(200, &[]);
+    let named =
+        ["token of-dora (admin), made by dora, has ended", "doras-graphs (viewer), made by dora, keeps working"];
+    ctl.says("user set dora --role operator", 0, &named);
+    assert!(dora.get("/roles").status == 200 && !takes_a_backup(cluster, &token));
+    assert!(!ctl.says("user set dora --role admin", 0, &[]).contains("graphs"), "a higher role takes nothing away");
 
-    ctl.says("user set dora --role viewer --cascade", 0, &["has ended"]);
-    assert!(dora.get("/roles").status == 303 && !takes_a_backup(cluster, &token));
+    ctl.says("user set dora --role viewer --cascade", 0, &["doras-graphs (viewer), made by dora, has ended"]);
+    assert_eq!(dora.get("/roles").status, 303);
     assert!(signs_in(cluster, "dora"));
 }
 
@@ -160,8 +221,8 @@ fn a_leaked_password_of_a_person_ends_at_once(cluster: &TestCluster) {
     let invitation = cluster.link("user invite emil --end-password");
     assert!(!signs_in(cluster, "emil") && emil.get("/roles").status == 303);
     assert_eq!(
-        ["aaaaaaaaaaaa", "a much better choice"].map(|chosen| accepts(cluster, &invitation, chosen)),
-        [400, 303]
+        ["aaaaaaaaaaaa", &password("emil"), "a much better choice"].map(|chosen| accepts(cluster, &invitation, chosen)),
+        [400, 400, 303]
     );
 }
 
@@ -188,7 +249,7 @@ fn a_leaked_password_of_a_device_ends_at_once(cluster: &TestCluster) {
     let review = follow(&fritz, &fritz.get("/logins?find=erp"), "New password");
     let fourth = shown(confirm(&fritz, ROTATE, review.has(200, &["Both old passwords end at once"])));
     assert_eq!([&second, &third, &fourth].map(is_valid), [false, false, true]);
-    cluster.ctl.says("user remove fritz --cascade", 0, &[]);
+    cluster.ctl.says("user remove fritz", 0, &[]);
 }
 
 fn one_action_is_one_entry(cluster: &TestCluster) {
@@ -251,7 +312,7 @@ fn one_action_is_one_entry(cluster: &TestCluster) {
 fn the_last_admin_stays(cluster: &TestCluster) {
     let (ida, root) = (cluster.invited("ida", "admin"), cluster.own_ctl(0));
     // A token and an open invitation are no help to a person who is locked out.
-    made(&ida, "new-token", "of-ida");
+    let token = made(&ida, "new-token", "of-ida");
     made(&ida, "invite", "never-came");
     root.says("user disable admin", 0, &[]);
     for (change, field) in [
@@ -264,9 +325,24 @@ fn the_last_admin_stays(cluster: &TestCluster) {
         let fields = [("name", "ida"), field, ("step", "apply")];
         ida.post(&format!("/change/{change}"), &fields).has(422, &["No admin would be left"]);
     }
+    call(cluster, &token, "DeleteAdministrator", &json!({"name": "ida"})).has(422, &["PH-USER-006"]);
     root.says("user remove ida --cascade --yes", 1, &["PH-USER-006"]);
     root.says("user set ida --expires 5m --cascade", 1, &["PH-USER-006"]);
     root.says("user set ida --role viewer --dry-run", 0, &["no person who can act as admin"]);
     root.says("user show of-ida", 0, &[]);
     assert!(signs_in(cluster, "ida"));
+}
+
+fn of_two_admins_one_stays(cluster: &TestCluster) {
+    let (paul, rita) = (cluster.invited("paul", "admin"), cluster.invited("rita", "admin").at(cluster, 1));
+    cluster.own_ctl(0).says("user remove ida", 0, &[]);
+    let statuses = std::thread::scope(|scope| {
+        let threads = [(&paul, "rita"), (&rita, "paul")].map(|(person, other)| {
+            let fields = [("name", other), ("verb", "disable"), ("step", "apply")];
+            scope.spawn(move || person.post("/change/user", &fields).status)
+        });
+        threads.map(|thread| thread.join().unwrap())
+    });
+    assert_eq!(statuses.iter().filter(|status| **status == 200).count(), 1, "{statuses:?}");
+    assert!(signs_in(cluster, if statuses[0] == 200 { "paul" } else { "rita" }));
 }

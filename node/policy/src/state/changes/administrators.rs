@@ -1,4 +1,4 @@
-//! Changes of administrators. Root on a node can always create one, so that the last one may be deleted.
+//! Changes of administrators. `last_admin` and `withdrawal` have the rules that concern other administrators.
 
 use super::sign_ins;
 use crate::advice::{Warning, WarningKind};

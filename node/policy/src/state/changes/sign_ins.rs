@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::derived_access::{Search, inviter};
 use crate::secret::HashedPassword;
 use crate::state::apply::{Done, check_revision, put as put_object};
 use crate::state::refusals::denied;
-use crate::state::{AuditEvent, ClusterState, Command, ObjectKey, Refusal};
+use crate::state::{Administrator, AuditEvent, ClusterState, Command, Feature, ObjectKey, Refusal};
 
 /// Sign-ins of one kind that a person may have. A further one ends the oldest.
 const OF_PERSON_MAX: usize = 10;
@@ -67,6 +68,9 @@ pub(in crate::state) fn put(
     {
         return Err(refuse("the link was used already, or has expired"));
     }
+    if password_phc.is_some() && state.has(Feature::Withdrawals) {
+        person.password_by = password_maker(state, &person, spends.as_ref(), now_ms);
+    }
     let mut same: Vec<(u64, &String)> = Vec::new();
     let mut ended: Vec<String> = Vec::new();
     for (key, found) in state.sign_ins.iter() {
@@ -88,11 +92,20 @@ pub(in crate::state) fn put(
         person.password_phc.clone_from(phc);
         put_object(&mut state.administrators, revision, user.clone(), person);
         done.touched.push(ObjectKey::Administrator(user.clone()));
-        done.what = format!("set the password of user {user}");
+        done.what = AuditEvent::SetPassword { user: user.clone() }.to_string();
     } else if sign_in.kind == SignInKind::Invitation {
         done.what = AuditEvent::Invited { user: user.clone() }.to_string();
     }
     Ok(done)
+}
+
+/// From whom a password stems that is set with this link. A person who invites themselves keeps the maker of the password
+/// before, or an invitation would shake off the inviter.
+fn password_maker(state: &ClusterState, person: &Administrator, link: Option<&String>, now_ms: i64) -> String {
+    match link.and_then(|link| inviter(state, state.sign_ins.get(link)?)) {
+        Some(inviter) if inviter != person.name => inviter.to_owned(),
+        _ => Search::new(state, now_ms).password_maker(person).unwrap_or(&person.name).to_owned(),
+    }
 }
 
 pub(in crate::state) fn end(state: &mut ClusterState, sha256: &str) -> Done {
