@@ -21,6 +21,7 @@ use posthouse_proto::v1::{
     ConfigurationChangeResult, LintAllowlistRequest, ListAllowlistEntriesReply, ListAllowlistEntriesRequest,
     RemoveAllowlistEntriesRequest, WriteOptions, WriteReply, configuration_change,
 };
+use posthouse_runtime::search_words::SearchWords;
 use prost::Message as _;
 
 use self::batches::LARGE_BATCH;
@@ -43,7 +44,7 @@ pub(crate) enum AllowlistCommand {
     List {
         /// Name of the connector [default: all]
         connector: Option<String>,
-        /// Part of the note, owner or ticket
+        /// Words, each in the note, owner or ticket; 'floor 1' and '"goods in"' are phrases
         #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         search: String,
     },
@@ -133,6 +134,7 @@ pub(crate) async fn run(command: AllowlistCommand, console: &Console) -> Result<
 
 async fn list(console: &Console, name: String, text: String) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
+    let words = SearchWords::parse(&text);
     let request = ListAllowlistEntriesRequest {
         connector: name.clone(),
         text,
@@ -140,7 +142,9 @@ async fn list(console: &Console, name: String, text: String) -> Result<Exit, Fai
         ..ListAllowlistEntriesRequest::default()
     };
     match pages(&mut client, request).await {
-        Ok(reply) => {
+        Ok(mut reply) => {
+            // A node of 0.5.0 selects more, and scripts pass this list to `allowlist remove`.
+            reply.entries.retain(|entry| words.are_in([&entry.note, &entry.owner, &entry.ticket]));
             print(console, "allowlist-list", &reply)?;
             Ok(Exit::Done)
         }

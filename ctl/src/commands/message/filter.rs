@@ -41,7 +41,7 @@ impl TracedFlags {
 /// Filters that only `message trace` has.
 #[derive(Debug, Args)]
 pub(super) struct SearchFlags {
-    /// Words, each a part of an address, subject, device name, login or connector
+    /// Words, each in an address, subject, device name, login or connector; 'Invoice 2' and '"past due"' are phrases
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     text: String,
     /// Any part of a device's name (EHLO) or address

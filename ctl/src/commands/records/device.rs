@@ -52,7 +52,8 @@ pub(crate) struct ListArgs {
     /// Client address, range or network
     #[arg(long, alias = "client", value_name = "RANGE", default_value = "", hide_default_value = true)]
     client_ip: String,
-    /// Part of the address, EHLO name, sender, login or note; or the code of the last refusal, such as 5.7.54
+    /// Words, each in the address, EHLO name, sender, login or note; 'floor 3' and '"goods in"' are phrases. Or the code
+    /// of the last refusal, such as 5.7.54
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     search: String,
     /// Show at most this many

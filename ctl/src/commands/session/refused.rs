@@ -48,7 +48,7 @@ pub(crate) struct RefusedArgs {
     /// Receive connector
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     connector: String,
-    /// Any part of an address, device name, login or connector
+    /// Words, each in an address, device name, login or connector; 'floor 3' and '"mfp hall"' are phrases
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     text: String,
     /// Refused since: how long ago, or a time in the cluster's time_zone such as '2026-12-21 08:00' [default: 1d; with --id: any time]

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use futures_util::future::OptionFuture;
 use posthouse_client::messages::subject;
 use posthouse_core::queue::MessageState;
+use posthouse_policy::state::Feature;
 use posthouse_proto::rpc;
 use posthouse_proto::tracking::merge;
 use posthouse_proto::v1::{self, MessageTraceReply, MessageTraceRequest, TracedMessage};
 use posthouse_proto::words::{MessageEvent, MessageStatus};
 use posthouse_runtime::clock::rfc3339;
+use posthouse_runtime::search_words::SearchWords;
 use posthouse_storage::journal::{GapCause, Kind};
 use posthouse_storage::spool::{
     JournalSearch, MessageId, SpoolError, TrackingEventKind, TrackingFilter, TrackingRecord, TrackingStatus,
@@ -23,7 +25,7 @@ use super::lost::{self, LOST};
 use super::tracking::messages;
 use crate::context::Context;
 use crate::input::ids;
-use crate::messages::trace_filter::{WAITED_MAX_MS, narrowed};
+use crate::messages::trace_filter::{WAITED_MAX_MS, has_terms, narrowed};
 use crate::peers::ask_some;
 use crate::problem::internal;
 use crate::records::device_names;
@@ -84,13 +86,23 @@ async fn trace_any(
     request.without_subjects |= !sees_subjects;
     request.in_pages |= !request.after.is_empty();
     let filter = narrowed(context, &request, messages(context, actor, request.letters.as_ref())?).await?;
+    // A node of 0.5.0 reads numbers and quotes differently. It gets one word, and its pages are narrowed here.
+    let is_one_part = matches!(filter.words.as_slice(), [only] if only.text.part.as_part().is_some());
+    let is_widened = !filter.words.is_empty() && !is_one_part && !view.state.has(Feature::SearchPhrases);
+    if is_widened {
+        let words = SearchWords::parse(&request.text);
+        request.text = words.longest().split_whitespace().max_by_key(|word| word.len()).unwrap_or_default().to_owned();
+    }
     let mut reply = if request.this_node_only {
         of_spool(context, &request, filter.clone()).await?
     } else if filter.is_about_queues() {
-        of_queues(context, &request, filter.clone()).await?
+        of_queues(context, &request, filter.clone(), is_widened).await?
     } else {
-        of_journals(context, &request, filter.clone()).await?
+        of_journals(context, &request, filter.clone(), is_widened).await?
     };
+    if is_widened {
+        reply.messages.retain(|message| has_terms(&filter, message));
+    }
     // Pages are not cut, because each node continues after all its rows.
     if is_cut_here && !request.this_node_only {
         let nodes: Vec<String> = view.state.members.values().map(|member| member.value.name.clone()).collect();
@@ -115,6 +127,7 @@ async fn of_journals(
     context: &Context,
     request: &MessageTraceRequest,
     filter: TrackingFilter,
+    is_widened: bool,
 ) -> Result<MessageTraceReply, Status> {
     let period = filter.ids.iter().map(|id| id.made_at_ms()).min().max(filter.since_ms).unwrap_or_default()..i64::MAX;
     // All nodes have the same place, so that any node can answer the next page. Ids sort as text.
@@ -126,7 +139,7 @@ async fn of_journals(
     let (found, mut next) = search(&mut reading, &filter, before, request.in_pages).await;
     let (spools, mut reply) =
         (spools_with_more(&reading, &period), MessageTraceReply { messages: found, ..Default::default() });
-    let asked = &MessageTraceRequest { this_node_only: true, after: places(before), ..request.clone() };
+    let asked = &MessageTraceRequest { after: places(before), ..for_one_spool(request, is_widened) };
     let others = reading.ask(&spools, rpc::MessageTrace, asked);
     let here =
         OptionFuture::from(spools.contains(&context.node_name).then(|| of_spool(context, asked, filter.clone())));
@@ -153,6 +166,11 @@ async fn of_journals(
         reply.gaps.retain(|gap| gap.cause() != words::gap_cause(GapCause::Expired) || gap.to > since);
     }
     Ok(reply)
+}
+
+/// A widened search can fill its limit with messages that are dropped later. Only a page says where it has stopped.
+fn for_one_spool(request: &MessageTraceRequest, is_widened: bool) -> MessageTraceRequest {
+    MessageTraceRequest { this_node_only: true, in_pages: request.in_pages || is_widened, ..request.clone() }
 }
 
 /// The newest matching messages in the journals, and where the next page begins.
@@ -244,9 +262,10 @@ async fn of_queues(
     context: &Context,
     request: &MessageTraceRequest,
     filter: TrackingFilter,
+    is_widened: bool,
 ) -> Result<MessageTraceReply, Status> {
     let goes_on = |name: &str| request.after.is_empty() || request.after.contains_key(name);
-    let asked = &MessageTraceRequest { this_node_only: true, ..request.clone() };
+    let asked = &for_one_spool(request, is_widened);
     let here = OptionFuture::from(goes_on(&context.node_name).then(|| of_spool(context, request, filter)));
     let others = ask_some(context, &goes_on, rpc::MessageTrace, asked);
     let (here, (came, unreachable, _)) = tokio::join!(here, others);

@@ -1,9 +1,9 @@
 //! The conditions that only a trace has: a period, words in any field, the name of a device, and what a report counts.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use posthouse_proto::v1::MessageTraceRequest;
-use posthouse_runtime::search_words::SearchWords;
+use posthouse_proto::v1::{MessageTraceRequest, TracedMessage};
+use posthouse_runtime::search_words::{SearchTerm, SearchWords};
 use posthouse_storage::journal::DAY_MS;
 use posthouse_storage::spool::{AnyPart, DevicePart, RecipientEnd, TrackingFilter};
 use tonic::Status;
@@ -46,21 +46,34 @@ pub(super) async fn narrowed(
 
     let words = SearchWords::parse(&request.text);
     let device = request.device.trim().to_lowercase();
-    if words.as_slice().is_empty() && device.is_empty() {
+    if words.terms().is_empty() && device.is_empty() {
         return Ok(filter);
     }
     let mut reading = Reading::begin(context, request.this_node_only).await;
     let last_names = device_names::all(context, &mut reading).await;
     if !device.is_empty() {
-        filter.device = Some(device_part(&device, &last_names));
+        filter.device = Some(device_part(&SearchTerm::part(&device), &last_names));
     }
     let is_for_subjects = !request.without_subjects;
     filter.words =
-        words.as_slice().iter().map(|word| AnyPart { text: device_part(word, &last_names), is_for_subjects }).collect();
+        words.terms().iter().map(|word| AnyPart { text: device_part(word, &last_names), is_for_subjects }).collect();
     Ok(filter)
 }
 
-fn device_part(part: &str, last_names: &[(IpAddr, String)]) -> DevicePart {
-    let matching = last_names.iter().filter(|(_, searched)| searched.contains(part));
-    DevicePart { part: part.to_owned(), by_last_name: matching.map(|(address, _)| *address).collect() }
+fn device_part(part: &SearchTerm, last_names: &[(IpAddr, String)]) -> DevicePart {
+    let matching = last_names.iter().filter(|(_, searched)| part.is_in(searched));
+    DevicePart { part: part.clone(), by_last_name: matching.map(|(address, _)| *address).collect() }
+}
+
+/// Whether a message has all terms of the search, of which its node was given only one word.
+pub(super) fn has_terms(filter: &TrackingFilter, message: &TracedMessage) -> bool {
+    let device = message.client_ip.parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+    // The first event has the addresses before aliases and rewriting.
+    let originals = message.events.first().map(|event| &event.detail);
+    let names = [&message.sender, &message.header_sender, &message.user, &message.connector];
+    let names = names.into_iter().chain(&message.recipients).chain(originals).map(String::as_str);
+    let has_term = |term: &AnyPart| {
+        term.is_in(device, &message.helo, &message.subject, names.clone()) || term.is_message_id(&message.message_id)
+    };
+    filter.words.iter().all(has_term)
 }

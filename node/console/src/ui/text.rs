@@ -25,16 +25,21 @@ pub(crate) fn short(text: &str) -> Markup {
 pub(crate) fn marked(text: &str, search: &str) -> Markup {
     let text = cut(text, CHARS_MAX / 4);
     let words = SearchWords::parse(search);
-    let places: Vec<usize> = text.char_indices().map(|(at, _)| at).chain([text.len()]).collect();
+    let lower = text.to_lowercase();
+    // Where each character begins in `lower` and in `text`. Its lower case may have another length.
+    let mut places = vec![(0, 0)];
+    let mut in_lower = 0;
+    for (at, c) in text.char_indices() {
+        in_lower += c.to_lowercase().map(char::len_utf8).sum::<usize>();
+        places.push((in_lower, at + c.len_utf8()));
+    }
     let mut parts = Vec::new();
     let mut done = 0;
-    for (index, &start) in places.iter().enumerate() {
-        let end_of = |word: &String| {
-            let end = *places.get(index + word.chars().count())?;
-            (text[start..end].to_lowercase() == *word).then_some(end)
-        };
+    for &(lower_start, start) in &places {
         if start >= done
-            && let Some(end) = words.as_slice().iter().filter_map(end_of).max()
+            && let Some(lower_end) =
+                words.terms().iter().filter_map(|term| term.end_of_match(&lower, lower_start)).max()
+            && let Some(&(_, end)) = places.iter().find(|(in_lower, _)| *in_lower >= lower_end)
         {
             parts.push((&text[done..start], &text[start..end]));
             done = end;

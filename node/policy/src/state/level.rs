@@ -69,6 +69,8 @@ pub enum Feature {
     SearchRecords,
     /// Access ends with its owner in one change, `apply` keeps the last admin, and a password names its inviter.
     Withdrawals,
+    /// Every node reads quotes and short numbers in a search as phrases. A node of 0.5.0 looks for each word alone.
+    SearchPhrases,
 }
 
 impl Feature {
@@ -94,7 +96,7 @@ impl Feature {
             | Self::WithdrawnRoles
             | Self::NotedDisabling => 4,
             Self::Lineages | Self::LossSearch | Self::KeptLabels | Self::SearchRecords => 5,
-            Self::Withdrawals => 6,
+            Self::Withdrawals | Self::SearchPhrases => 6,
         }
     }
 

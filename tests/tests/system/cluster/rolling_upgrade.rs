@@ -190,6 +190,14 @@ fn assert_found_by_words(cluster: &TestCluster, index: usize, messages: usize) {
         let search = ["message", "trace", "--status", "deferred", "--text", &format!("{BACK} scan@")];
         (cluster.own_ctl(index).try_json(&search)?["messages"].as_array()?.len() == messages).then_some(())
     });
+    // The older node finds a number in the address of every client, and nothing with quotes.
+    for number in 0..messages {
+        for text in [format!("{BACK} {number}"), format!("\"{BACK}-{number}\"")] {
+            let found = cluster.own_ctl(index).json(&["message", "trace", "--status", "deferred", "--text", &text]);
+            let subjects = Vec::from_iter(found["messages"].as_array().unwrap().iter().map(|one| &one["subject"]));
+            assert_eq!(subjects, [&json!(format!("{BACK}-{number}."))], "{text}");
+        }
+    }
 }
 
 /// Each node lists each of these messages once, as delivered.

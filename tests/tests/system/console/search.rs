@@ -50,6 +50,7 @@ fn one_word_finds_everything() {
         a_held_message_is_held,
         hostile_words_stay_text,
         several_words_may_be_in_any_field,
+        a_number_belongs_to_its_word,
         hidden_subjects_are_not_searched,
         old_mail_keeps_the_name_of_its_device,
         a_list_that_is_cut_goes_on,
@@ -139,6 +140,34 @@ fn several_words_may_be_in_any_field(site: &Site) {
     site.cluster.ctl.says(&page.commands()[0], 0, &["anna.berg"]);
     site.messages("text=invoice+anna&status=held").has(200, &["1 message"]);
     site.helpdesk.get("/connectors?find=always+submissions").has(200, &["465"]);
+}
+
+fn a_number_belongs_to_its_word(site: &Site) {
+    let ctl = &site.cluster.ctl;
+    for (number, note) in [(1, "floor 1"), (2, "floor 2, room 31"), (3, "floor 3")] {
+        let address = format!("127.0.31.20{number}");
+        ctl.says(&format!("allowlist add printers {address} --note '{note}' --ticket CHG-4711"), 0, &[]);
+        let addresses = ["erp@corp.example", "payer@advisor.example"];
+        send(site.cluster.nodes[1].smtp, [&address, "till"], addresses, &format!("Reminder {number} of 2026"));
+    }
+    until(START, "the records", || site.search("till").text().contains("3 devices and 3 messages").then_some(()));
+
+    for text in ["floor 1", "\"floor 1\""] {
+        assert_eq!(ctl.ok(&["allowlist", "list", "printers", "--search", text, "-o", "name"]), "127.0.31.201\n");
+    }
+    assert_eq!(ctl.ok(&["device", "list", "--search", "floor 3", "-o", "name"]), "127.0.31.203\n");
+    let bearer = format!("Authorization: Bearer {}", token(&site.cluster, "floors", "viewer"));
+    let call = ["-H", &bearer, "--data-binary", r#"{"text": "floor 1"}"#];
+    let reply = site.cluster.stranger(0).request("/api/v1/ListAllowlistEntries", &call);
+    assert_eq!(reply.all(r"127\.0\.31\.(20\d)"), ["201"]);
+
+    // From the journals, and from the queues.
+    for status in [&[][..], &["--status", "held"]] {
+        let found = ctl.json(&[&["message", "trace", "--text", "Reminder 2"], status].concat());
+        let subjects: Vec<&Value> = found["messages"].as_array().unwrap().iter().map(|one| &one["subject"]).collect();
+        assert_eq!(subjects, ["Reminder 2 of 2026"]);
+    }
+    assert_eq!(site.search("reminder 2").has(200, &["is in 1 message"]).all("<mark>([^<]*)"), ["Reminder 2"]);
 }
 
 /// Also not by the node that has the message in its queue.

@@ -80,7 +80,7 @@ impl RefusalFilter {
             && is(&self.connector, &refusal.connector)
             && names(self.sender.as_ref(), &refusal.sender)
             && names(self.recipient.as_ref(), &refusal.recipient)
-            && (self.words.as_slice().is_empty() || has_words())
+            && (self.words.terms().is_empty() || has_words())
             && refusal.at_ms >= self.since_ms
             && self.until_ms.is_none_or(|until| refusal.at_ms < until)
     }

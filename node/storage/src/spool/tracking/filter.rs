@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-use posthouse_smtp::mail::{AddressFilter, Domain, subject_has};
+use posthouse_runtime::search_words::SearchTerm;
+use posthouse_smtp::mail::{AddressFilter, Domain, decoded_words, subject_has};
 
 use super::{TRACKING_RECORDS_MAX, TrackingEvent, TrackingEventKind, TrackingHead, TrackingRecord, TrackingStatus};
 use crate::spool::{MessageId, MessageRecord, Recipient};
@@ -184,7 +185,7 @@ impl TrackingFilter {
     }
 }
 
-/// A word that may be anywhere in the names and addresses of a message.
+/// A term that may be anywhere in the names and addresses of a message.
 #[derive(Clone, Debug)]
 pub struct AnyPart {
     pub text: DevicePart,
@@ -200,27 +201,40 @@ impl AnyPart {
         mut names: impl Iterator<Item = &'a str>,
     ) -> bool {
         self.text.is_in(device, helo)
-            || names.any(|name| name.to_lowercase().contains(&self.text.part))
-            || self.is_for_subjects && subject_has(subject, &self.text.part)
+            || names.any(|name| self.text.part.is_in(name))
+            || self.is_for_subjects && self.is_in_subject(subject)
+    }
+
+    fn is_in_subject(&self, subject: &str) -> bool {
+        match self.text.part.as_part() {
+            Some(part) => subject_has(subject, part),
+            // Encoding adds numbers, as in `Invoice=203`.
+            None if subject.contains("=?") => self.text.part.is_in(&decoded_words(subject)),
+            None => self.text.part.is_in(subject),
+        }
     }
 
     /// A `Message-ID` matches only as a whole, because a short word is in many of them by chance.
+    #[must_use]
+    pub fn is_message_id(&self, message_id: &str) -> bool {
+        let text = self.text.part.longest();
+        text.contains('@') && bare(message_id).eq_ignore_ascii_case(bare(text))
+    }
+
     fn is_in_head(&self, head: &TrackingHead<'_>) -> bool {
-        self.is_in(head.client_ip, &head.helo, &head.subject, head.names())
-            || self.text.part.contains('@') && bare(&head.message_id).eq_ignore_ascii_case(bare(&self.text.part))
+        self.is_in(head.client_ip, &head.helo, &head.subject, head.names()) || self.is_message_id(&head.message_id)
     }
 
     /// As [`TrackingFilter::needle`], unless the last name of the device or an encoded subject matches.
     pub(super) fn needle(&self) -> String {
-        longest_plain(std::slice::from_ref(&self.text.part))
+        longest_plain(&[self.text.part.longest().to_owned()])
     }
 }
 
 /// A text that may be in the address of a device, or in the name that it gave for a message.
 #[derive(Clone, Debug)]
 pub struct DevicePart {
-    /// In lower case.
-    pub part: String,
+    pub part: SearchTerm,
     /// The devices that have it in their address or their last name. They stand in if a record has no name.
     pub by_last_name: HashSet<IpAddr>,
 }
@@ -232,7 +246,7 @@ impl DevicePart {
         if helo.is_empty() {
             return self.by_last_name.contains(&address);
         }
-        helo.to_lowercase().contains(&self.part) || address.to_string().contains(&self.part)
+        self.part.is_in(helo) || self.part.is_in(&address.to_string())
     }
 }
 

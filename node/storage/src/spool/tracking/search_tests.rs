@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use posthouse_runtime::search_words::SearchWords;
 use posthouse_smtp::mail::{AddressFilter, Domain};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -28,7 +29,12 @@ const SUBJECTS: [&str; 9] = [
     "İZMİR",
     "ΟΔΟΣ",
 ];
-const PARTS: [&str; 14] = [
+const PARTS: [&str; 19] = [
+    "invoice 17",
+    "invoice 1",
+    "floor 3",
+    "300 kelvin",
+    "\"rechnung für\"",
     "invoice",
     "E\"\tNOW",
     "rechnung FÜR",
@@ -109,7 +115,8 @@ impl Dice {
                 7 => filter.domain = Domain::parse_utf8(self.pick(&DOMAINS)).ok(),
                 _ => {
                     let by_last_name = (0..self.below(2)).map(|_| self.client().to_canonical()).collect();
-                    let text = DevicePart { part: self.pick(&PARTS).to_lowercase(), by_last_name };
+                    let part = SearchWords::parse(self.pick(&PARTS)).terms()[0].clone();
+                    let text = DevicePart { part, by_last_name };
                     filter.words.push(AnyPart { text, is_for_subjects: self.below(4) > 0 });
                 }
             }

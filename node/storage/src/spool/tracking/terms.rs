@@ -73,9 +73,10 @@ fn address_terms(address: &AddressFilter) -> Vec<Term> {
 
 /// A matching message has one of them.
 fn word_terms(word: &AnyPart) -> Vec<Term> {
-    let mut terms = vec![text(&word.text.part)];
-    if word.text.part.contains('@') {
-        terms.push(name(bare(&word.text.part)));
+    let longest = word.text.part.longest();
+    let mut terms = vec![text(longest)];
+    if longest.contains('@') {
+        terms.push(name(bare(longest)));
     }
     terms.extend(word.text.by_last_name.iter().map(|device| name(&device.to_string())));
     terms
