@@ -8,7 +8,7 @@ use clap::Args;
 use posthouse_client::parse;
 use posthouse_import::configuration::cluster::Cluster;
 use posthouse_import::configuration::kinds::{Id, called};
-use posthouse_import::configuration::plan::{Effect, Options, Plan, Step};
+use posthouse_import::configuration::plan::{Effect, Options, Plan, Planned, Step};
 use posthouse_policy::advice::command;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{ChangeConfigurationRequest, ConfigurationChange, Problem, WriteOptions, WriteReply};
@@ -182,6 +182,8 @@ pub(crate) async fn run(args: ApplyArgs, console: &Console) -> Result<u8, Failur
     if args.atomic {
         made.written = as_one_revision(&mut client, &plan, false).await?;
         made.revisions.push(made.written.revision);
+        let width = show::name_width(&plan);
+        plan.objects.iter().try_for_each(|object| print_made(console, object, width))?;
     } else if let Err(failure) = make(&mut client, console, &plan, &mut made).await {
         if let Some(period) = period {
             period.roll_back(console, &made.revisions).await?;
@@ -258,8 +260,8 @@ pub(super) struct Made {
 pub(super) async fn make(client: &mut Client, console: &Console, plan: &Plan, made: &mut Made) -> Result<(), Failure> {
     let mut steps_left: BTreeMap<&Id, usize> = BTreeMap::new();
     plan.steps.iter().for_each(|step| *steps_left.entry(&step.id).or_default() += 1);
-    let width = plan.objects.iter().map(|object| called(&object.id).chars().count()).max().unwrap_or_default();
-    let kinds: BTreeMap<&Id, Effect> = plan.objects.iter().map(|object| (&object.id, object.change)).collect();
+    let width = show::name_width(plan);
+    let objects: BTreeMap<&Id, &Planned> = plan.objects.iter().map(|object| (&object.id, object)).collect();
     let steps: Vec<(usize, &Step)> = plan.steps.iter().enumerate().collect();
     for together in steps.chunk_by(|_, (index, _)| plan.joined.contains(index)) {
         let changes = together.iter().map(|(_, step)| ConfigurationChange { change: Some(step.change.clone()) });
@@ -277,14 +279,19 @@ pub(super) async fn make(client: &mut Client, console: &Console, plan: &Plan, ma
         for (_, Step { id, .. }) in together {
             let left = steps_left.entry(id).or_default();
             *left = left.saturating_sub(1);
-            if *left == 0 && matches!(console.out.format, Format::Table | Format::Wide) {
-                output::text(&format!(
-                    "{:<width$}   {}\n",
-                    called(id),
-                    kinds.get(id).unwrap_or(&Effect::Changed).word()
-                ))?;
+            if *left == 0
+                && let Some(object) = objects.get(id)
+            {
+                print_made(console, object, width)?;
             }
         }
+    }
+    Ok(())
+}
+
+fn print_made(console: &Console, object: &Planned, width: usize) -> Result<(), Failure> {
+    if matches!(console.out.format, Format::Table | Format::Wide) {
+        output::text(&show::made(object, width))?;
     }
     Ok(())
 }

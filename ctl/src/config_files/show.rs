@@ -78,6 +78,17 @@ pub(super) fn text(plan: &Plan) -> String {
     text
 }
 
+/// What was done to an object, with each key that was changed. Its name has `width` characters.
+pub(super) fn made(object: &Planned, width: usize) -> String {
+    let keys = if object.change == Effect::Changed { fields(&object.differences) } else { String::new() };
+    format!("{:<width$}   {}\n{keys}", called(&object.id), object.change.word())
+}
+
+/// The characters of the longest name in a plan.
+pub(super) fn name_width(plan: &Plan) -> usize {
+    plan.objects.iter().map(|object| called(&object.id).chars().count()).max().unwrap_or_default()
+}
+
 fn fields(differences: &[Difference]) -> String {
     let width = differences.iter().map(|one| one.field.chars().count()).max().unwrap_or_default();
     let (ranges, others): (Vec<_>, Vec<_>) = differences.iter().partition(|one| one.range.is_some());

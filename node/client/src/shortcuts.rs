@@ -40,7 +40,7 @@ impl Template {
         policy.apply_auth(shortcuts);
         policy.apply_relay(shortcuts)?;
         policy.store(shortcuts, &mut connector);
-        Ok(with_room_for_bursts(connector))
+        Ok(connector)
     }
 
     /// Its bindings, if they are not the default ones.
@@ -49,20 +49,6 @@ impl Template {
         matches!(self, Self::Authenticated).then_some(StringList { values })
     }
 }
-
-/// Gives a new connector wider limits than the defaults, if its clients relay: libraries send in bursts, and do not try
-/// again. The defaults themselves stay, because stored connectors and exported files leave them out.
-pub fn with_room_for_bursts(mut connector: Connector) -> Connector {
-    let Policy { permission_groups, rights, .. } = Policy::of(&connector, None);
-    if rights.iter().any(|right| is_anonymous_relay(right)) || has_any(&permission_groups, &RELAYING_GROUPS) {
-        connector.max_inbound_connection_per_source.get_or_insert(RELAYING_CONNECTIONS_PER_SOURCE);
-        connector.max_recipients_per_message.get_or_insert(RELAYING_RECIPIENTS);
-    }
-    connector
-}
-
-const RELAYING_CONNECTIONS_PER_SOURCE: u32 = 100;
-const RELAYING_RECIPIENTS: u32 = 1000;
 
 /// Where anonymous clients may send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

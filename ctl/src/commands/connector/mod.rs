@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 use clap::{Args, Subcommand};
 use posthouse_client::parse::grouped;
 use posthouse_client::shortcuts::Template;
-use posthouse_client::shortcuts::with_room_for_bursts;
 use posthouse_policy::advice::command;
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
 use posthouse_proto::rpc;
@@ -156,7 +155,7 @@ async fn create(mut args: CreateArgs, console: &Console) -> Result<Exit, Failure
     let answered = wizard.as_mut().map(|wizard| wizard.complete(&mut args.settings)).transpose()?;
     let connector = match &args.like {
         Some(model) => args.settings.connector_like(&args.name, &find(&mut client, model).await?)?,
-        None => with_room_for_bursts(args.settings.connector(&args.name, None)?),
+        None => args.settings.connector(&args.name, None)?,
     };
     let request = PutConnectorRequest { connector: Some(connector), create: true, options: Some(options) };
     if let (Some(wizard), Some(flags)) = (&mut wizard, answered) {

@@ -100,7 +100,7 @@ impl CreateArgs {
 
 impl CredentialFlags {
     pub(super) fn new_credential(&self, user: &str) -> Result<Credential, Failure> {
-        let mut credential = self.credential(user)?;
+        let credential = self.credential(user)?;
         if !credential.own_addresses() && credential.senders.as_ref().is_none_or(|list| list.values.is_empty()) {
             return Err(Failure::usage(
                 "no sender address is allowed",
@@ -108,7 +108,6 @@ impl CredentialFlags {
                 "name the allowed sender addresses with --sender; '*' allows any",
             ));
         }
-        credential.enabled = credential.enabled.or(Some(true));
         Ok(credential)
     }
 }

@@ -112,11 +112,15 @@ fn is_wanted(connector: &Connector, findings: &mut Findings) -> bool {
             ("permission_groups", serde_json::json!(["anonymous_users"])),
             ("protocol_logging_level", "errors".into()),
         ];
-        let is_usual = connector.keys.len() == usual.len()
-            && connector
-                .keys
-                .iter()
-                .all(|(key, value)| usual.iter().any(|(known, usual)| known == key && usual == value));
+        // Every Exchange server has these limits, so they are no reason to replace the cluster's connector.
+        let of_setup = [
+            ("max_recipients_per_message", 200.into()),
+            ("max_inbound_connection_per_source", 20.into()),
+            ("connection_timeout", "10m".into()),
+        ];
+        let keys: Vec<_> = connector.keys.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
+        let is_usual = usual.iter().all(|key| keys.contains(key))
+            && keys.iter().all(|key| usual.contains(key) || of_setup.contains(key));
         return !(is_usual && connector.ranges.keys().eq(&everyone));
     }
     if Relay::of(&connector.keys) == Relay::External {

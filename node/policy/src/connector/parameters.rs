@@ -57,9 +57,9 @@ settings! {
         // Exchange allows 2 GB; here the header is held in memory.
         /// Size of a message's header
         max_header_size: u64 = 256 * 1024 => row(14, Size, Limits).bounds(4096, 4 * MIB);
-        // RFC 5321 §4.5.3.1.8 requires at least 100.
+        // Postfix's value. Exchange has 200, and most libraries do not send again to the recipients above the limit.
         /// Recipients of one message
-        max_recipients_per_message: u32 = 200 => row(15, Number, Limits).bounds(1, 512_000);
+        max_recipients_per_message: u32 = 1000 => row(15, Number, Limits).bounds(1, 512_000);
         // Exchange servers have 60; its documentation says 30 in places. RFC 5321 §6.3 recommends 100.
         /// Received fields that a message may have; more are a mail loop
         max_hop_count: u32 = 60 => row(16, Number, Limits).bounds(1, 500);
@@ -72,8 +72,9 @@ settings! {
         max_logon_failures: u32 = 3 => row(11, Number, Security).bounds(0, 10);
         /// Open sessions in the whole cluster, or unlimited
         max_inbound_connection: u32 = 5000 => row(18, Limit, Limits).bounds(0, NUMBER_MAX);
+        // Exchange has 20 on each server. Applications send in bursts, and most do not try again.
         /// Open sessions of one address in the whole cluster, or unlimited
-        max_inbound_connection_per_source: u32 = 20
+        max_inbound_connection_per_source: u32 = 100
             => row(19, Limit, Limits).bounds(0, 10_000).short_name("max-conn-per-source");
         // Exchange has 2 % of one server's free sessions, which stops a busy application behind a front.
         /// Share of the free sessions that one address may open
@@ -168,8 +169,8 @@ settings! {
 }
 
 impl ReceiveConnector {
-    /// Makes a connector with Exchange's defaults for usage `Custom`: TLS is offered and no permission group is set, so
-    /// no client may submit yet.
+    /// Makes a connector as for Exchange's usage `Custom`: TLS is offered and no permission group is set, so no
+    /// client may submit yet.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into(), ..Self::default() }

@@ -2,7 +2,7 @@
 //! See `tests/released/README.md`.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
@@ -39,7 +39,7 @@ fn data_of_0_2_0_opens_whole() {
     cluster.start_unchanged();
     cluster.both_passwords_log_in();
     cluster.user_and_token_are_viewers();
-    cluster.exported_files_change_nothing();
+    cluster.exported_files_differ_only_in_two_defaults();
     cluster.messages_leave_once();
     cluster.stop();
     cluster.backup_restores();
@@ -54,7 +54,7 @@ fn data_of_0_3_0_opens_whole() {
     cluster.both_passwords_log_in();
     cluster.logs_in("mfp", "Kept.Directory.Password.1");
     cluster.user_and_token_are_viewers();
-    cluster.exported_files_change_nothing();
+    cluster.exported_files_differ_only_in_two_defaults();
     cluster.features_of_0_4_0_wait_for_their_level();
     cluster.held_and_failed_messages_leave_unchanged(26);
     cluster.stop();
@@ -71,7 +71,7 @@ fn data_of_0_4_0_opens_whole() {
     cluster.both_passwords_log_in();
     cluster.logs_in("mfp", "Kept.Directory.Password.1");
     cluster.user_and_token_are_viewers();
-    cluster.exported_files_change_nothing();
+    cluster.exported_files_differ_only_in_two_defaults();
     cluster.held_and_failed_messages_leave_unchanged(31);
     cluster.stop();
     cluster.backup_restores();
@@ -88,7 +88,7 @@ fn data_of_0_5_0_opens_whole() {
     cluster.both_passwords_log_in();
     cluster.logs_in("mfp", "Kept.Directory.Password.1");
     cluster.user_and_token_are_viewers();
-    cluster.exported_files_change_nothing();
+    cluster.exported_files_differ_only_in_two_defaults();
     cluster.offers_what_it_did();
     until(START, "the alert that n1 has sent without a leader ends", || alerts.alerts("no_leader:n1", "ended").pop());
 
@@ -307,10 +307,20 @@ impl Released {
         }
     }
 
-    fn exported_files_change_nothing(&self) {
+    fn exported_files_differ_only_in_two_defaults(&self) {
         let files = self.path("export.d");
-        self.ctl.ok(&["diff", "--file", &files, "--prune"]);
-        self.ctl.ok(&["apply", "--file", &files, "--prune", "--changed-exit-code", "10"]);
+        let output = self.ctl.run(&["diff", "--file", &files, "--prune", "-o", "json"]);
+        let diff: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(diff["refused"].as_array().unwrap().is_empty(), "{diff:#}");
+        let mut differences = BTreeSet::new();
+        for object in diff["objects"].as_array().unwrap() {
+            assert_eq!(object["change"], "changed", "{object:#}");
+            let line = |one: &Value| format!("{} {} {}", one["field"], one["before"], one["after"]);
+            differences.extend(object["fields"].as_array().unwrap().iter().map(|one| line(one).replace('"', "")));
+        }
+        // Stored connectors keep the limits that their files leave out. The changelog of 0.6.0 has the step.
+        let expected = ["max_inbound_connection_per_source 20 100", "max_recipients_per_message 200 1000"];
+        assert_eq!(Vec::from_iter(differences), expected);
     }
 
     /// Also sends a new message through the front.

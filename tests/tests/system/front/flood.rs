@@ -39,7 +39,7 @@ const SETTLED: Duration = Duration::from_secs(20);
 /// Devices of the flood per address: half of what a connector allows.
 const OF_ONE_ADDRESS: usize = 10;
 /// Default of `max_inbound_connection_per_source`.
-const PER_SOURCE: usize = 20;
+const PER_SOURCE: usize = 100;
 const OPENERS: usize = 16;
 
 /// The address of a device of the flood.
@@ -193,9 +193,11 @@ fn flood(size: Flood) {
             let greedy = "127.65.99.1";
             let mut own = Vec::new();
             let refused = until(Duration::from_secs(20), "one address has too many", || {
-                match Wire::greeted(greedy, smtp) {
-                    Ok(wire) => own.push(wire),
-                    Err(error) => return Some(error.to_string()),
+                for _ in 0..PER_SOURCE {
+                    match Wire::greeted(greedy, smtp) {
+                        Ok(wire) => own.push(wire),
+                        Err(error) => return Some(error.to_string()),
+                    }
                 }
                 None
             });

@@ -131,12 +131,6 @@ fn a_new_connector_takes_bursts(cluster: &TestCluster) {
     create(cluster, "bursts", "127.0.77.1", "");
     Device { connections: 60, ..SOUND }.send(cluster, "127.0.77.1").unwrap();
     Device { recipients: 250, ..SOUND }.send(cluster, "127.0.77.1").unwrap();
-
-    let file = cluster.path().join("old.toml");
-    std::fs::write(&file, "[connector.old]\ntemplate = \"anonymous-relay\"\nremote_ip_ranges = [\"127.0.77.2\"]\n")
-        .unwrap();
-    cluster.ctl.says(&format!("apply -f {} --yes", file.display()), 0, &[]);
-    assert_eq!(cluster.ctl.json(&["connector", "show", "old"])["max_recipients_per_message"], 200);
 }
 
 fn a_limit_shows_in_the_list_of_devices(cluster: &TestCluster) {

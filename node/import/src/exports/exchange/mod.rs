@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use posthouse_client::InputError;
 use posthouse_policy::advice::command;
-use posthouse_policy::connector::{Binding, PermissionGroup, RangeError, RemoteIpRange, Right};
+use posthouse_policy::connector::{Binding, PermissionGroup, RangeError, ReceiveConnector, RemoteIpRange, Right};
 use posthouse_proto::problem::code;
 use serde_json::json;
 
@@ -131,9 +131,11 @@ pub(super) fn read(source: &Source, files: &[PathBuf], findings: &mut Findings) 
 /// Exchange counts connections and messages on each server, and a cluster on all nodes together. So a client behind a
 /// load balancer could use the sum of the servers' limits.
 fn leave_shared_limits(versions: &[Version], findings: &mut Findings) {
+    let defaults = ReceiveConnector::default();
+    let per_source = defaults.max_inbound_connection_per_source;
     let limits = [
-        ("max_inbound_connection_per_source", "--max-inbound-connection-per-source", 20),
-        ("message_rate_limit", "--message-rate-limit", 0),
+        ("max_inbound_connection_per_source", "--max-inbound-connection-per-source", u64::from(per_source)),
+        ("message_rate_limit", "--message-rate-limit", u64::from(defaults.message_rate_limit)),
     ];
     let mut by_name = BTreeMap::<&str, Vec<&Keys>>::new();
     for version in versions.iter().filter(|version| Relay::of(&version.keys) == Relay::External) {
