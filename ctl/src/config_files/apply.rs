@@ -83,8 +83,9 @@ pub(crate) struct ApplyArgs {
 /// When a file is not valid, or the cluster does not answer.
 pub(crate) async fn diff(args: DiffArgs, console: &Console) -> Result<Exit, Failure> {
     let options = Options { prune: args.files.prune, write: WriteOptions::default() };
-    let Compared { mut client, cluster, mut plan } = compare(&args.files, &options, console).await?;
-    let tried = trial::run(&mut client, console, &mut plan, true).await?;
+    let Compared { mut client, cluster, mut plan, warnings } = compare(&args.files, &options, console).await?;
+    let mut tried = trial::run(&mut client, console, &mut plan, true).await?;
+    tried.warnings.extend(warnings);
     show::find_last_use(&mut client, &mut plan).await;
     print_plan("diff", &args.files, console, &cluster, &plan, &tried)?;
     Ok(if plan.objects.is_empty() { Exit::Done } else { Exit::No })
@@ -94,6 +95,8 @@ struct Compared {
     client: Client,
     cluster: Cluster,
     plan: Plan,
+    /// About how the files are written.
+    warnings: Vec<String>,
 }
 
 async fn compare(flags: &FileFlags, options: &Options, console: &Console) -> Result<Compared, Failure> {
@@ -102,10 +105,7 @@ async fn compare(flags: &FileFlags, options: &Options, console: &Console) -> Res
     let cluster = cluster::read(&mut client).await?;
     size::check(&files.objects, &cluster.objects)?;
     let plan = files.plan(&cluster, options)?;
-    if !console.out.format.is_json() {
-        files.warnings.iter().for_each(|warning| output::note(&format!("warning  {warning}")));
-    }
-    Ok(Compared { client, cluster, plan })
+    Ok(Compared { client, cluster, plan, warnings: files.warnings })
 }
 
 /// Prints the differences, what would be refused, and the command that makes exactly these changes.
@@ -120,6 +120,7 @@ fn print_plan(
     if console.out.format.is_json() {
         let mut object = show::json(plan, tried);
         object.insert("revision".to_owned(), cluster.revision.into());
+        object.insert("warnings".to_owned(), tried.warnings.clone().into());
         object.insert("stopped".to_owned(), serde_json::json!(tried.stopped));
         console.out.json(schema, &object)?;
         return Ok(());
@@ -163,15 +164,16 @@ pub(crate) async fn run(args: ApplyArgs, console: &Console) -> Result<u8, Failur
     }
     let changed = args.changed_exit_code.unwrap_or(Exit::Done as u8);
     let options = Options { prune: args.files.prune, write: WriteOptions { if_revision: None, ..write } };
-    let Compared { mut client, cluster, mut plan } = compare(&args.files, &options, console).await?;
+    let Compared { mut client, cluster, mut plan, warnings } = compare(&args.files, &options, console).await?;
     check_revision(args.write.if_revision, &cluster)?;
     secrets::refuse(&plan.missing)?;
-    let tried = trial::run(&mut client, console, &mut plan, args.write.dry_run || console.asks()).await?;
+    let mut tried = trial::run(&mut client, console, &mut plan, args.write.dry_run || console.asks()).await?;
     refuse(&plan, &tried)?;
     if args.atomic {
         as_one_revision(&mut client, &plan, true).await?;
     }
     if args.write.dry_run || plan.steps.is_empty() {
+        tried.warnings.extend(warnings);
         show::find_last_use(&mut client, &mut plan).await;
         print_plan("apply", &args.files, console, &cluster, &plan, &tried)?;
         return Ok(if plan.steps.is_empty() { Exit::Done as u8 } else { changed });
@@ -192,6 +194,7 @@ pub(crate) async fn run(args: ApplyArgs, console: &Console) -> Result<u8, Failur
         return Err(failure);
     }
     made.written.warnings.retain(|warning| !tried.outdated_warnings.contains(warning));
+    made.written.warnings.extend(warnings);
     let finished = finish(console, &mut client, &args.write, made.written, deed(&plan, &tried)).await;
     if let Some(period) = period {
         period.end(console, &made.revisions).await?;

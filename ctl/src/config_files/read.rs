@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use posthouse_client::parse::{self, Expiry};
+use posthouse_client::{range_list, setting_flags};
 use posthouse_import::configuration::cluster::Cluster;
 use posthouse_import::configuration::kinds::{Id, Kind, OAUTH_SECRET_KEY, Objects, called};
 use posthouse_import::configuration::plan::{Options, Plan, plan};
@@ -193,7 +194,7 @@ impl Files {
             let table = source.table(item, kind.word())?;
             match kind {
                 Kind::Settings => {
-                    let fields = settings(&source, table)?;
+                    let fields = self.settings(&source, table)?;
                     self.put(&source, at, (kind, String::new()), Object { fields, ..Object::default() })?;
                 }
                 Kind::ClientCa => {
@@ -318,6 +319,9 @@ impl Files {
                     if word == "expires" {
                         expiry(source, at, &fields::text(&value))?;
                     }
+                    let has_ranges =
+                        kind.settings().any(|one| one.name == "source_ranges" && setting_flags::is_key(one, &word));
+                    let value = if has_ranges { self.range_setting(source, at, &value)? } else { value };
                     typed.push((at, (word, value)));
                 }
             }
@@ -354,9 +358,11 @@ impl Files {
     fn ranges(&mut self, source: &Source<'_>, item: &Item<'_>, object: &mut Object) -> Result<(), Failure> {
         let alone = std::slice::from_ref(item);
         let items: &[Item<'_>] = if let DeValue::Array(items) = item.get_ref() { items } else { alone };
+        let mut texts = Vec::new();
+        let mut all_facts = Vec::new();
         for item in items {
             let at = item.span().start;
-            let (texts, facts) = match item.get_ref() {
+            let (text, facts) = match item.get_ref() {
                 DeValue::String(text) => (text.to_string(), RangeFacts::default()),
                 DeValue::Table(table) => range(source, at, table)?,
                 _ => {
@@ -364,24 +370,59 @@ impl Files {
                     return Err(source.wrong(at, "this is not a range", "", fix));
                 }
             };
-            for text in texts.split(',').map(str::trim).filter(|text| !text.is_empty()) {
-                let parsed = RemoteIpRange::parse(text).map_err(|error| {
-                    source.wrong(at, "this is not a range", error.to_string(), "write an address, first-last or CIDR")
-                })?;
-                if parsed.host_bits_set {
-                    self.warnings.push(format!("{}: {text} means {}", source.place(at), parsed.range));
-                }
-                if object.ranges.insert(parsed.range, facts.clone()).is_some() {
-                    return Err(source.wrong(
-                        at,
-                        format!("{} is there twice", parsed.range),
-                        "",
-                        "delete one of the two",
-                    ));
-                }
+            for text in parse::words(&[text]) {
+                texts.push((at, text));
+                all_facts.push((at, facts.clone()));
+            }
+        }
+        for (range, (at, facts)) in self.read_ranges(source, &texts)?.into_iter().zip(all_facts) {
+            if object.ranges.insert(range, facts).is_some() {
+                return Err(source.wrong(at, format!("{range} is there twice"), "", "delete one of the two"));
             }
         }
         Ok(())
+    }
+
+    /// A setting that lists ranges, as the cluster stores it.
+    fn range_setting(&mut self, source: &Source<'_>, at: usize, value: &Value) -> Result<Value, Failure> {
+        let texts: Vec<_> = parse::words(&[fields::text(value)]).into_iter().map(|text| (at, text)).collect();
+        let mut ranges = self.read_ranges(source, &texts)?;
+        let mut seen = BTreeSet::new();
+        ranges.retain(|range| seen.insert(*range));
+        Ok(ranges.iter().map(ToString::to_string).collect())
+    }
+
+    /// Reads texts, each with its place, as the cluster does. The cluster gets only the result, so it cannot warn.
+    fn read_ranges(&mut self, source: &Source<'_>, texts: &[(usize, String)]) -> Result<Vec<RemoteIpRange>, Failure> {
+        let items: Vec<&String> = texts.iter().map(|(_, text)| text).collect();
+        let parsed = range_list::items(&items).map_err(|(index, cause)| {
+            source.wrong(texts[index].0, "this is not a range", cause, "write an address, first-last or CIDR")
+        })?;
+        for ((at, text), parsed) in texts.iter().zip(&parsed) {
+            let warning = range_list::host_bits_warning(text, *parsed);
+            self.warnings.extend(warning.map(|warning| format!("{}: {warning}", source.place(*at))));
+        }
+        Ok(parsed.iter().map(|parsed| parsed.range).collect())
+    }
+
+    /// The settings as the cluster spells them. Those with their default value are kept: they replace another one.
+    fn settings(&mut self, source: &Source<'_>, table: &Table<'_>) -> Result<Fields, Failure> {
+        let mut fields = Fields::new();
+        for (key, item) in table {
+            let (at, word) = (key.span().start, key.get_ref().replace('-', "_"));
+            let Some(setting) = SettingKey::find(&word) else {
+                return Err(source.unknown(at, &word, Settings::settings().map(|setting| setting.name), SETTINGS_LIST));
+            };
+            let value = plain(item.get_ref()).unwrap_or_default();
+            let value = if word == "dhcp_ranges" { self.range_setting(source, at, &value)? } else { value };
+            let text = fields::text(&value);
+            let mut parsed = Settings::default();
+            setting
+                .set(&mut parsed, &text)
+                .map_err(|cause| source.wrong(at, format!("{word} is not valid"), cause, SETTINGS_LIST))?;
+            fields.push((word, setting.value(&parsed).into()));
+        }
+        Ok(fields)
     }
 }
 
@@ -427,24 +468,6 @@ fn expiry(source: &Source<'_>, at: usize, text: &str) -> Result<Option<jiff::Tim
         }
         Err(cause) => Err(source.wrong(at, "expires is not a date", cause, "write expires = \"2027-12-31\"")),
     }
-}
-
-/// The settings as the cluster spells them. Those with their default value are kept: they replace another one.
-fn settings(source: &Source<'_>, table: &Table<'_>) -> Result<Fields, Failure> {
-    let mut fields = Fields::new();
-    for (key, item) in table {
-        let (at, word) = (key.span().start, key.get_ref().replace('-', "_"));
-        let Some(setting) = SettingKey::find(&word) else {
-            return Err(source.unknown(at, &word, Settings::settings().map(|setting| setting.name), SETTINGS_LIST));
-        };
-        let text = plain(item.get_ref()).map(|value| fields::text(&value)).unwrap_or_default();
-        let mut parsed = Settings::default();
-        setting
-            .set(&mut parsed, &text)
-            .map_err(|cause| source.wrong(at, format!("{word} is not valid"), cause, SETTINGS_LIST))?;
-        fields.push((word, setting.value(&parsed).into()));
-    }
-    Ok(fields)
 }
 
 /// `"*.corp.example" = "internal_relay"`: the name without `*.`, and the fields.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use jiff::Timestamp;
+use posthouse_client::range_list::is_netmask_alone;
 use posthouse_import::configuration::cluster::Cluster;
 use posthouse_import::configuration::kinds::{Id, Kind, Phase};
 use posthouse_import::configuration::plan::{Difference, Effect, Options, Plan, Planned, Step};
@@ -224,6 +225,8 @@ fn connector(then: &ClusterState, name: &str, found: Option<&Object>) -> Object 
         ticket: entry.ticket.clone(),
         expires: entry.expires_at_ms.and_then(|at| Timestamp::from_millisecond(at).ok()),
     };
-    let ranges = then.ranges_of(name).map(|entry| (entry.range, facts(entry))).collect();
+    // The cluster takes no netmask for a range, and no client has such an address.
+    let entries = then.ranges_of(name).filter(|entry| !is_netmask_alone(entry.range));
+    let ranges = entries.map(|entry| (entry.range, facts(entry))).collect();
     Object { fields, ranges, ..Object::default() }
 }

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use posthouse_client::range_list;
 use posthouse_core::config::is_name;
 use posthouse_policy::advice::Warning;
-use posthouse_policy::connector::{DomainKind, RemoteIpRange, is_our_postmaster};
+use posthouse_policy::connector::{DomainKind, ParsedRange, RemoteIpRange, is_our_postmaster};
 use posthouse_policy::credential::{Credential, Verifier};
 use posthouse_policy::setting::{InvalidValue, Record};
 use posthouse_policy::state::{AcceptedDomain, AllowlistEntry, RelayGain, Settings, StateView, Versioned};
@@ -47,26 +48,33 @@ pub(super) fn merge_settings(code: &str, record: &mut impl Record, from: &impl s
     record.merge(from).map_err(invalid)
 }
 
-/// Reads ranges. Returns a warning for each that had host bits set.
+/// Reads ranges that are to be stored. Returns a warning for each that had host bits set.
 pub(super) fn ranges(texts: &[String]) -> Result<(Vec<RemoteIpRange>, Vec<Warning>), Status> {
+    let parsed = range_list::items(texts).map_err(|(_, cause)| invalid_range(cause))?;
+    Ok(distinct(texts, parsed))
+}
+
+/// As [`ranges`], for ranges that are stored already. A netmask may be among them.
+pub(super) fn stored_ranges(texts: &[String]) -> Result<(Vec<RemoteIpRange>, Vec<Warning>), Status> {
+    let parsed = texts.iter().map(|text| range_list::range(text)).collect::<Result<_, _>>().map_err(invalid_range)?;
+    Ok(distinct(texts, parsed))
+}
+
+fn invalid_range(cause: String) -> Status {
+    reject(code::RANGE_INVALID, "a remote IP range is not valid", cause)
+}
+
+fn distinct(texts: &[String], parsed: Vec<ParsedRange>) -> (Vec<RemoteIpRange>, Vec<Warning>) {
     let mut ranges = Vec::with_capacity(texts.len());
     let mut seen = BTreeSet::new();
     let mut warnings = Vec::new();
-    for text in texts {
-        let parsed = RemoteIpRange::parse(text.trim())
-            .map_err(|error| reject(code::RANGE_INVALID, "a remote IP range is not valid", error))?;
-        if parsed.host_bits_set {
-            let size = parsed.range.size();
-            warnings.push(Warning::remark(format!(
-                "{text} has host bits set; stored as {} ({size} addresses)",
-                parsed.range
-            )));
-        }
+    for (text, parsed) in texts.iter().zip(parsed) {
+        warnings.extend(range_list::host_bits_warning(text, parsed).map(Warning::remark));
         if seen.insert(parsed.range) {
             ranges.push(parsed.range);
         }
     }
-    Ok((ranges, warnings))
+    (ranges, warnings)
 }
 
 pub(super) fn gain_out(gain: &RelayGain) -> v1::RelayGain {

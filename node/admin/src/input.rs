@@ -1,5 +1,6 @@
 //! Reads the parts that the requests of several subjects have: limits, ids, addresses, periods and names.
 
+use posthouse_client::range_list;
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_policy::state::{Feature, StateView};
 use posthouse_proto::problem::{Exit, code};
@@ -108,8 +109,8 @@ pub(crate) fn source(text: &str) -> Result<Option<RemoteIpRange>, Status> {
     if text.is_empty() {
         return Ok(None);
     }
-    text.parse()
-        .map(Some)
+    range_list::range(text)
+        .map(|parsed| Some(parsed.range))
         .map_err(|error| reject("PH-SESS-002", format!("\"{text}\" is not an address or a range"), error))
 }
 

@@ -1,9 +1,10 @@
-//! Lists of addresses in files: one range on each line, as people copy them from spreadsheets, Exchange or Postfix. A
-//! list is read whole or not at all, and what could mean two things is refused.
+//! Ranges as people write them, or copy them from spreadsheets, Exchange or Postfix. The admin service reads each range
+//! with this module, and so do the clients that must name a line. A list is read whole or not at all, and what could mean
+//! two things is refused.
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use posthouse_policy::connector::RemoteIpRange;
+use posthouse_policy::connector::{ParsedRange, RemoteIpRange};
 use posthouse_proto::problem::{Exit, code};
 
 use crate::InputError;
@@ -17,7 +18,67 @@ const DASHES: [char; 5] = ['–', '—', '‐', '‑', '−'];
 /// What remains of a dash in Windows-1252, and of every other character beyond ASCII.
 const LOST: &str = "\u{fffd}";
 
-/// The ranges of a list. `#` starts a comment.
+/// One range, in any of the forms that people write.
+///
+/// # Errors
+/// What is wrong, or what to write instead.
+pub fn range(text: &str) -> Result<ParsedRange, String> {
+    RemoteIpRange::parse(text).or_else(|_| RemoteIpRange::parse(&spelled(text)?).map_err(|error| error.to_string()))
+}
+
+/// The ranges that are to be stored, one for each item.
+///
+/// # Errors
+/// The index of the first wrong item, and why. A netmask is not joined with the item before it, because a list that was
+/// applied as two addresses would grow to a network.
+pub fn items(texts: &[impl AsRef<str>]) -> Result<Vec<ParsedRange>, (usize, String)> {
+    let mut ranges: Vec<ParsedRange> = Vec::with_capacity(texts.len());
+    for (index, text) in texts.iter().enumerate() {
+        let parsed = range(text.as_ref()).map_err(|cause| (index, cause))?;
+        if is_netmask_alone(parsed.range) {
+            return Err((index, netmask_error(ranges.last().map(|before| before.range), parsed.range)));
+        }
+        ranges.push(parsed);
+    }
+    Ok(ranges)
+}
+
+/// Whether a range is one address that is a netmask. No client has such an address.
+#[must_use]
+pub fn is_netmask_alone(range: RemoteIpRange) -> bool {
+    let is_high = matches!(range.first(), IpAddr::V4(first) if first.octets()[0] == u8::MAX);
+    is_high && is_netmask(&range.to_string())
+}
+
+fn netmask_error(before: Option<RemoteIpRange>, mask: RemoteIpRange) -> String {
+    let block = before.and_then(|address| Some((address, RemoteIpRange::parse(&format!("{address}/{mask}")).ok()?)));
+    let form = match block {
+        Some((address, block)) if block.host_bits_set => format!("{address} alone, or its network {}", block.range),
+        Some((_, block)) => format!("the network as {}", block.range),
+        None => "a network as 10.20.34.0/24".to_owned(),
+    };
+    format!("{mask} is a netmask, and no client has such an address; write {form}")
+}
+
+/// The warning about a block that was written as `text`, if it had host bits.
+#[must_use]
+pub fn host_bits_warning(text: &str, ParsedRange { range, host_bits_set }: ParsedRange) -> Option<String> {
+    host_bits_set.then(|| format!("{text} has host bits set; stored as {range} ({} addresses)", range.size()))
+}
+
+/// The ranges in a cell of a spreadsheet.
+///
+/// # Errors
+/// As [`items`], and for host bits: an inventory may have the prefix length of each device beside its address.
+pub fn of_cell(texts: &[&str]) -> Result<Vec<RemoteIpRange>, String> {
+    let exact = |(text, parsed): (&&str, ParsedRange)| match parsed.host_bits_set {
+        true => Err(format!("is {text} one address or its network? Write the address alone, or {}", parsed.range)),
+        false => Ok(parsed.range),
+    };
+    texts.iter().zip(items(texts).map_err(|(_, cause)| cause)?).map(exact).collect()
+}
+
+/// The ranges of a text with one range on each line. `#` starts a comment.
 ///
 /// # Errors
 /// The wrong lines, each with its number, its text and what is wrong.
@@ -52,26 +113,23 @@ pub fn parse(text: &str) -> Result<Vec<String>, String> {
     Err(wrong.join("\n"))
 }
 
-/// The ranges of a command line, where the shell has separated a network from its netmask.
+/// The ranges among the arguments of a command. The shell splits `10.20.34.0 255.255.255.0`, which is one range.
 ///
 /// # Errors
-/// When a netmask belongs to no network.
+/// When such an address is not the first of its network.
 pub fn typed(arguments: &[String]) -> Result<Vec<String>, InputError> {
-    let mut ranges: Vec<String> = Vec::new();
-    for word in crate::parse::words(arguments) {
-        if !is_netmask(&word) {
-            ranges.push(word);
-            continue;
+    let mut joined: Vec<String> = Vec::new();
+    for argument in arguments {
+        match joined.last_mut() {
+            Some(address) if is_address(address) && is_netmask(argument) => {
+                let what = format!("{argument} is a netmask");
+                let refused = |cause| InputError::new(Exit::Invalid, code::RANGE_INVALID, what, cause, "");
+                *address = spelled(&format!("{address} {argument}")).map_err(refused)?;
+            }
+            _ => joined.push(argument.clone()),
         }
-        let read = match ranges.pop().filter(|before| is_address(before)) {
-            Some(address) => range(&format!("{address} {word}")),
-            None => Err("no client has such an address; write a network as 10.20.34.0/24".to_owned()),
-        };
-        let refused =
-            |cause| InputError::new(Exit::Invalid, code::RANGE_INVALID, format!("{word} is a netmask"), cause, "");
-        ranges.push(read.map_err(refused)?);
     }
-    Ok(ranges)
+    Ok(crate::parse::words(&joined))
 }
 
 /// The range of a line. Only the list that Exchange prints, in braces, has several.
@@ -83,18 +141,18 @@ fn ranges_of(line: &str) -> Result<Vec<String>, String> {
     let list = exchange.unwrap_or(line);
     if let Some(inside) = list.strip_prefix('{') {
         let inside = inside.strip_suffix('}').ok_or("the list that begins with { has no }")?;
-        return inside.split(',').map(range).collect();
+        return inside.split(',').map(spelled).collect();
     }
     // A cell of a spreadsheet may be in quotes, and empty cells may follow.
-    let cells = list.replace('"', " ");
-    if words(&cells).is_empty() { Ok(Vec::new()) } else { range(&cells).map(|range| vec![range]) }
+    let cells = list.replace(['"', ',', ';'], " ");
+    if words(&cells).is_empty() { Ok(Vec::new()) } else { spelled(&cells).map(|range| vec![range]) }
 }
 
-/// The words of a line, whatever separates them. Spaces around a dash or slash separate nothing.
+/// The words of a text. Spaces around a dash or slash separate nothing.
 fn words(text: &str) -> Vec<String> {
     let is_joint = |c: char| matches!(c, '-' | '/') || DASHES.contains(&c);
     let mut words: Vec<String> = Vec::new();
-    for word in text.split(|c: char| c.is_whitespace() || matches!(c, ',' | ';')).filter(|word| !word.is_empty()) {
+    for word in text.split_whitespace() {
         match words.last_mut() {
             Some(last) if last.ends_with(is_joint) || word.starts_with(is_joint) => last.push_str(word),
             Some(last) if last.ends_with(LOST) || word == LOST => last.push_str(word),
@@ -104,8 +162,8 @@ fn words(text: &str) -> Vec<String> {
     words
 }
 
-/// One range, in any of the forms that people write.
-pub fn range(text: &str) -> Result<String, String> {
+/// One range in a form that [`RemoteIpRange::parse`] reads.
+fn spelled(text: &str) -> Result<String, String> {
     let words = words(text);
     match words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         [] => Err("an address is missing".to_owned()),
@@ -122,7 +180,7 @@ pub fn range(text: &str) -> Result<String, String> {
             }
         }
         [first, last] if is_address(first) && is_range(&format!("{first}-{last}")) => {
-            Err(format!("is this a range or two addresses? Write {first}-{last}, or a line for each"))
+            Err(format!("is this a range or two addresses? Write {first}-{last}, or list each by itself"))
         }
         [first, ..] => one(first).and_then(|_| Err("a line has one range; other text belongs behind #".to_owned())),
     }
@@ -146,7 +204,7 @@ fn one(word: &str) -> Result<String, String> {
     } else {
         network_of(&plain).or_else(|| whole_range_of(&plain))
     };
-    Err(meant.map_or(error, |meant| format!("write {meant}")))
+    Err(meant.map_or(error, |meant| format!("{plain} is not a range; write {meant}")))
 }
 
 /// A block with its prefix length in place of a netmask. Its address stays, because the cluster warns of host bits.
@@ -241,6 +299,21 @@ mod tests {
             let refusal = parse(&format!("# printers\n10.0.0.1\n{line}\n")).unwrap_err();
             assert!(refusal.starts_with(&format!("line 3 \"{line}\": ")) && refusal.contains(words), "{refusal}");
         }
+    }
+
+    #[test]
+    fn a_netmask_as_an_item_is_refused() {
+        for (texts, index, form) in [
+            (&["10.0.0.1", "10.20.41.0", "255.255.255.0"][..], 2, "write the network as 10.20.41.0/24"),
+            (&["10.20.41.7", " 255.255.254.0"], 1, "write 10.20.41.7 alone, or its network 10.20.40.0/23"),
+            (&["10.20.41.0/24", "255.255.255.0"], 1, "write a network as"),
+            (&["255.255.255.255"], 0, "write a network as"),
+        ] {
+            let (at, cause) = items(texts).unwrap_err();
+            assert!(at == index && cause.contains(form), "{texts:?}: {at}: {cause}");
+        }
+        assert!(items(&["10.20.41.0,255.255.255.0"]).is_err());
+        assert!(items(&["0.0.0.0-255.255.255.255", "10.20.41.0 255.255.255.0"]).is_ok());
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use posthouse_client::{parse, range_list};
-use posthouse_policy::connector::{RemoteIpRange, check_entry_text};
+use posthouse_policy::connector::check_entry_text;
 use posthouse_policy::state::ALLOWLIST_ENTRIES_MAX;
 use posthouse_proto::v1::{AllowlistEntry, ListAllowlistEntriesRequest};
 
@@ -137,13 +137,10 @@ impl RangeFile {
 
 /// As the cluster writes it.
 fn range_of(row: &Row) -> Result<String, String> {
-    let cell = row.text("range").unwrap_or_default();
-    let parsed =
-        range_list::range(&cell).and_then(|range| RemoteIpRange::parse(&range).map_err(|error| error.to_string()));
-    match parsed.map_err(|cause| format!("\"{cell}\": {cause}"))? {
-        parsed if parsed.host_bits_set => {
-            Err(format!("is {cell} one address or its network? Write the address alone, or {}", parsed.range))
-        }
-        parsed => Ok(parsed.range.to_string()),
+    let entries: Vec<&str> = row.entries("range").collect();
+    match range_list::of_cell(&entries)?.as_slice() {
+        [range] => Ok(range.to_string()),
+        [] => Err("the address is missing".to_owned()),
+        _ => Err("a row has one range; write first-last, or a row for each address".to_owned()),
     }
 }

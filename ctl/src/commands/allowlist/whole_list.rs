@@ -1,6 +1,7 @@
 //! The open-relay guard for a list that is too long for one trial. The cluster then sees only a part of the list at a
 //! time, so the sum of all ranges is made here.
 
+use posthouse_client::range_list;
 use posthouse_policy::advice::Warning;
 use posthouse_policy::connector::{GrantedRight, PermissionGroup, ReceiveConnector, RemoteIpRange, open_relay_guard};
 use posthouse_proto::rpc;
@@ -33,7 +34,7 @@ pub(super) async fn guard(
     let present = pages(client, request).await?.entries;
     let texts = present.iter().map(|entry| &entry.range).chain(added);
     // The trial has refused what is no range.
-    let ranges: Vec<RemoteIpRange> = texts.filter_map(|text| Some(RemoteIpRange::parse(text).ok()?.range)).collect();
+    let ranges: Vec<RemoteIpRange> = texts.filter_map(|text| Some(range_list::range(text).ok()?.range)).collect();
     let mut relaying = ReceiveConnector::new(name);
     relaying.permission_groups = [PermissionGroup::AnonymousUsers].into();
     relaying.rights.extend("anonymous:accept_any_recipient".parse::<GrantedRight>());

@@ -13,9 +13,10 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use posthouse_client::parse::grouped;
+use posthouse_client::range_list;
 use posthouse_client::shortcuts::Template;
 use posthouse_policy::advice::command;
-use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
+use posthouse_policy::connector::ReceiveConnector;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{Connector, ListConnectorsReply, NameRequest, PutConnectorRequest};
 
@@ -219,7 +220,7 @@ async fn set(args: SetArgs, console: &Console) -> Result<Exit, Failure> {
 fn dropped_ranges(typed: &Connector, now: &Connector) -> Option<String> {
     let typed = &typed.remote_ip_ranges.as_ref()?.values;
     let kept: BTreeSet<String> =
-        typed.iter().filter_map(|text| Some(RemoteIpRange::parse(text).ok()?.range.to_string())).collect();
+        typed.iter().filter_map(|text| Some(range_list::range(text).ok()?.range.to_string())).collect();
     let gone = values(&now.remote_ip_ranges).iter().filter(|range| !kept.contains(*range)).cloned().collect();
     let add = command!("posthousectl allowlist add", now.name).values(typed);
     Some(format!("{}\nTo add instead: {add}", dropped::line("from", gone)?))

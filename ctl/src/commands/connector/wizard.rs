@@ -4,10 +4,9 @@
 use std::io::{self, BufRead, Read, Write};
 
 use clap::ValueEnum;
-use posthouse_client::parse;
 use posthouse_client::shortcuts::Template;
+use posthouse_client::{parse, range_list};
 use posthouse_policy::advice::command;
-use posthouse_policy::connector::RemoteIpRange;
 
 use super::flags::ConnectorFlags;
 use crate::error::{Exit, Failure, code};
@@ -49,10 +48,10 @@ impl<R: BufRead, W: Write> Wizard<R, W> {
                 "Client addresses, such as 10.20.31.0/24, 10.20.31.7 or 10.20.31.10-10.20.31.19, separated by commas";
             let ranges = self.ask(asked, None, |answer| {
                 let found = parse::words(&[answer.to_owned()]);
-                match found.iter().find(|range| RemoteIpRange::parse(range).is_err()) {
-                    Some(wrong) => Err(format!("\"{wrong}\" is not an address or a range")),
-                    None if found.is_empty() => Err("at least one address is needed".to_owned()),
-                    None => Ok(found),
+                match range_list::items(&found) {
+                    Err((_, cause)) => Err(cause),
+                    Ok(_) if found.is_empty() => Err("at least one address is needed".to_owned()),
+                    Ok(_) => Ok(found),
                 }
             })?;
             flags.extend(["--from".to_owned(), ranges.join(",")]);

@@ -21,7 +21,7 @@ mod tracking;
 use std::path::PathBuf;
 
 use clap::Args;
-use posthouse_client::parse;
+use posthouse_client::{parse, range_list};
 use posthouse_policy::connector::RemoteIpRange;
 
 use self::check::Checker;
@@ -75,7 +75,7 @@ pub(crate) struct ClientsArgs {
 }
 
 fn range(text: &str) -> Result<RemoteIpRange, String> {
-    RemoteIpRange::parse(text.trim()).map(|parsed| parsed.range).map_err(|error| error.to_string())
+    range_list::range(text).map(|parsed| parsed.range)
 }
 
 pub(super) async fn run(args: ClientsArgs, console: &Console) -> Result<Exit, Failure> {

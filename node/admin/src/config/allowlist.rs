@@ -50,7 +50,7 @@ pub(super) fn requested(
     let now_ms = now_ms();
     let (entries, warnings) = match request.entries.as_slice() {
         [] => alike(actor, request, now_ms)?,
-        wanted => (exactly(view, actor, &request.connector, wanted, now_ms)?, Vec::new()),
+        wanted => exactly(view, actor, &request.connector, wanted, now_ms)?,
     };
     if entries.is_empty() {
         return Err(reject("PH-ALLOW-003", "no range was given", "there is nothing to add"));
@@ -126,8 +126,10 @@ fn exactly(
     connector: &str,
     wanted: &[v1::AllowlistEntry],
     now_ms: i64,
-) -> Result<Vec<AllowlistEntry>, Status> {
+) -> Result<(Vec<AllowlistEntry>, Vec<Warning>), Status> {
     let stored = view.state.allowlist.get(connector);
+    let texts: Vec<String> = wanted.iter().map(|wanted| wanted.range.clone()).collect();
+    let (_, warnings) = convert::ranges(&texts)?;
     let entry = |wanted: &v1::AllowlistEntry| {
         let range = convert::ranges(std::slice::from_ref(&wanted.range))?.0;
         let range = *range.first().ok_or_else(|| reject(code::RANGE_INVALID, "a range is missing", ""))?;
@@ -158,7 +160,7 @@ fn exactly(
     let mut seen = BTreeSet::new();
     entries.retain(|entry| seen.insert(entry.range));
     entries.reverse();
-    Ok(entries)
+    Ok((entries, warnings))
 }
 
 pub(crate) async fn remove(
@@ -166,7 +168,7 @@ pub(crate) async fn remove(
     actor: &Actor,
     request: v1::RemoveAllowlistEntriesRequest,
 ) -> Result<v1::WriteReply, Status> {
-    let (ranges, warnings) = convert::ranges(&request.ranges)?;
+    let (ranges, warnings) = convert::stored_ranges(&request.ranges)?;
     let change = Change::RemoveAllowlistEntries { connector: request.connector, ranges };
     write(context, actor, request.options, change, warnings).await
 }

@@ -199,7 +199,10 @@ async fn prepare(context: &Context, actor: &Actor, request: &v1::PutCredentialRe
         }
         None => Secrets::Kept,
     };
-    let warnings = warnings.iter().map(Warning::remark).collect();
+    let mut warnings: Vec<Warning> = warnings.iter().map(Warning::remark).collect();
+    if let Some(list) = &from.source_ranges {
+        warnings.extend(convert::ranges(&list.values)?.1);
+    }
     Ok(Prepared { user, from, secrets, generated: generated.unwrap_or_default(), warnings })
 }
 

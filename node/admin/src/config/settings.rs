@@ -1,5 +1,6 @@
 //! The settings of the cluster in the Admin API: checks that not every node could make alike, and their secrets.
 
+use posthouse_client::parse;
 use posthouse_policy::advice::Warning;
 use posthouse_policy::state::Change;
 use posthouse_proto::v1;
@@ -21,6 +22,12 @@ pub(crate) async fn set(
     let (v1::SetSettingsRequest { mut values, options, proxy_password, oidc_secret }, view) =
         (request, actor.view(context));
     convert::check_settings(&view, &values)?;
+    // `apply` reads only the forms that every version knows.
+    for text in values.iter_mut().filter(|one| one.key == "dhcp_ranges").filter_map(|one| one.value.as_mut()) {
+        let (ranges, remarks) = convert::ranges(&parse::words(std::slice::from_ref(text)))?;
+        *text = ranges.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+        warnings.extend(remarks);
+    }
     warnings.extend(super::https_proxy::complete(
         context,
         &view.state.settings,

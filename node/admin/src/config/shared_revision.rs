@@ -92,7 +92,8 @@ fn parse(
             (&add.options, (Change::AddAllowlistEntries { connector: add.connector.clone(), entries }, None, warnings))
         }
         Requested::RemoveAllowlistEntries(remove) => {
-            let ((ranges, warnings), connector) = (convert::ranges(&remove.ranges).ok()?, remove.connector.clone());
+            let ((ranges, warnings), connector) =
+                (convert::stored_ranges(&remove.ranges).ok()?, remove.connector.clone());
             (&remove.options, (Change::RemoveAllowlistEntries { connector, ranges }, None, warnings))
         }
         _ => return None,

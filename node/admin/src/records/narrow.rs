@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use posthouse_client::messages::{gaps_in_words, is_local_gap};
+use posthouse_client::range_list;
 use posthouse_policy::advice::command;
 use posthouse_policy::connector::{Principal, ReceiveConnector, RemoteIpRange, Right, effective_rights};
 use posthouse_policy::state::{Change, ClusterState, StateView};
@@ -33,7 +34,7 @@ pub(crate) async fn narrow(
     let (view, name) = (context.view(), &request.connector);
     let connector =
         view.state.connectors.get(name).ok_or_else(|| not_found(code::CONNECTOR_NOT_FOUND, "connector", name))?;
-    let parsed = RemoteIpRange::parse(request.range.trim());
+    let parsed = range_list::range(&request.range);
     let range = parsed.map_err(|error| reject(code::RANGE_INVALID, "the range is not valid", error))?.range;
     let Some(entry) = view.state.allowlist.get(name).and_then(|entries| entries.get(&range)) else {
         let (message, fix) = (

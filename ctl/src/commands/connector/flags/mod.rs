@@ -59,12 +59,7 @@ impl ConnectorFlags {
     pub(crate) fn connector(&self, name: &str, base: Option<&Connector>) -> Result<Connector, Failure> {
         let mut connector = Connector {
             name: name.to_owned(),
-            remote_ip_ranges: self
-                .remote_ip_ranges
-                .as_deref()
-                .map(posthouse_client::range_list::typed)
-                .transpose()?
-                .and_then(list),
+            remote_ip_ranges: self.remote_ip_ranges.as_deref().map(parse::words).and_then(list),
             protocol_logging_for_secs: self.protocol_logging_for.map(|time| time.as_secs()),
             ..self.settings.message()?
         };
