@@ -24,7 +24,8 @@ pub(crate) fn of_items(schema: &str, items: &[Value], name: &str, headers: bool)
     of_rows(heading.into_iter().chain(rows))
 }
 
-fn columns(schema: &str) -> Vec<&'static str> {
+/// The columns of a list.
+pub(crate) fn columns(schema: &str) -> Vec<&'static str> {
     let found = lists().find(|[schemas, ..]| schemas.split(' ').any(|known| known == schema));
     found.map(|[.., columns]| columns.split(',').collect()).unwrap_or_default()
 }

@@ -12,13 +12,16 @@ use posthouse_proto::v1::{AllowlistEntry, ListAllowlistEntriesRequest};
 
 use crate::client::Client;
 use crate::commands::shared::ranges::pages;
-use crate::commands::shared::sheet::{self, Layout, Row, Sheet};
+use crate::commands::shared::sheet::{self, ENABLED, Layout, Row, Sheet, SheetFlags};
 use crate::error::{Exit, Failure, code};
+use crate::output;
 
 /// About a million lines.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 /// A column of `import clients --out`.
 const BALANCER: &str = "is_likely_balancer";
+/// The ranges as the console exports them.
+const CONSOLE_COLUMNS: [&str; 8] = ["Range", "Note", "Owner", "Ticket", "Added", "Added by", "Last used", "Ends"];
 
 pub(super) struct RangeFile {
     pub(super) ranges: Vec<String>,
@@ -29,7 +32,7 @@ pub(super) struct RangeFile {
 }
 
 impl RangeFile {
-    pub(super) fn read(path: &str, connector: &str) -> Result<Self, Failure> {
+    pub(super) fn read(path: &str, connector: &str, flags: &SheetFlags) -> Result<Self, Failure> {
         let sheet = Sheet::open(Path::new(path), FILE_BYTES_MAX)?;
         let wrong = match range_list::parse(&sheet.text) {
             Ok(ranges) => return Ok(Self { ranges, sheet, rows: Vec::new(), places: BTreeMap::new() }),
@@ -40,18 +43,19 @@ impl RangeFile {
             vec!["note", "notes", "comment"],
             vec!["owner"],
             vec!["ticket"],
-            vec!["expires", "expires_at"],
+            vec!["expires", "expires_at", "ends"],
+            vec![ENABLED],
             vec!["connector"],
             vec![BALANCER],
             vec!["logins", "login"],
         ];
-        let Some(mut rows) = sheet.rows(&Layout {
-            columns,
-            needed: 1,
-            alike: &["expired", "connectors", "commands"],
-            rows_max: ALLOWLIST_ENTRIES_MAX,
-        })?
-        else {
+        let own_lists = vec![
+            output::csv::columns("allowlist-list"),
+            output::csv::columns("import-clients"),
+            CONSOLE_COLUMNS.to_vec(),
+        ];
+        let layout = Layout { columns, needed: 1, own_lists, rows_max: ALLOWLIST_ENTRIES_MAX };
+        let Some(mut rows) = sheet.rows(&layout, flags)? else {
             let fix = "write one range on each line: an address, first-last or a CIDR block; in a spreadsheet, call their column address";
             return Err(Failure::new(
                 Exit::Invalid,
@@ -61,12 +65,20 @@ impl RangeFile {
                 fix,
             ));
         };
+        sheet.check_enabled(&rows)?;
+        for row in &rows {
+            if let Some(cell) = row.text(ENABLED) {
+                parse::boolean(&cell)
+                    .map_err(|cause| sheet.wrong(row.line, format!("enabled is \"{cell}\"; {cause}")))?;
+            }
+        }
         let mut leave_out = |what: &str, is_meant: &dyn Fn(&Row) -> bool| {
             let lines: Vec<usize> = rows.extract_if(.., |row| is_meant(row)).map(|row| row.line).collect();
             lines.first().into_iter().for_each(|first| {
                 sheet.note(&format!("rows of {what} are left out: {}, first line {first}", lines.len()))
             });
         };
+        leave_out("disabled clients", &|row| row.text(ENABLED).is_some_and(|cell| parse::boolean(&cell) != Ok(true)));
         leave_out("other connectors", &|row| row.text("connector").is_some_and(|own| own != connector));
         leave_out("likely load balancers", &|row| {
             row.text(BALANCER).is_some_and(|text| parse::boolean(&text) != Ok(false))

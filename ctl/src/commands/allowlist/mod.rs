@@ -29,6 +29,7 @@ use super::connector::lookup::{self, CONNECTOR};
 use super::shared::nodes::complete;
 use super::shared::noun::suggest;
 use super::shared::ranges::pages;
+use super::shared::sheet::SheetFlags;
 use super::shared::usage::note_missing;
 use crate::client::Client;
 use crate::commands::shared::effects;
@@ -90,6 +91,8 @@ pub(crate) struct AddArgs {
     /// File with more ranges, one per line, or a spreadsheet with a column address; - reads standard input. All are added, or none
     #[arg(long, value_name = "FILE")]
     from_file: Option<String>,
+    #[command(flatten)]
+    sheet: SheetFlags,
     /// Who is responsible for the client
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     owner: String,
@@ -296,7 +299,8 @@ const TRIAL_TIME: Duration = Duration::from_secs(60);
 
 async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
     let mut ranges = range_list::typed(&args.ranges)?;
-    let file = args.from_file.as_ref().map(|path| file::RangeFile::read(path, &args.connector)).transpose()?;
+    let file =
+        args.from_file.as_ref().map(|path| file::RangeFile::read(path, &args.connector, &args.sheet)).transpose()?;
     let sheet = file.as_ref().filter(|file| file.is_spreadsheet());
     if sheet.is_some() && !ranges.is_empty() {
         return Err(Failure::usage(

@@ -9,6 +9,7 @@ use posthouse_client::setting_flags::Given;
 use posthouse_policy::credential::Credential as StoredCredential;
 use posthouse_proto::v1::{Credential, PutCredentialRequest, StringList};
 
+use crate::commands::shared::sheet::SheetFlags;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::WriteFlags;
 use crate::secret_files::password_file::{password_in, password_of_stdin};
@@ -72,6 +73,8 @@ pub(crate) struct CreateArgs {
     /// options such as sender and note; the command line fills empty cells
     #[arg(long, value_name = "FILE", conflicts_with_all = ["user", "password_stdin", "password_file", "if_revision"])]
     pub(super) from_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) sheet: SheetFlags,
     /// With --from-file: write the passwords to this new file, which only you can read
     #[arg(long, value_name = "FILE", conflicts_with = "user")]
     pub(super) out: Option<PathBuf>,

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use posthouse_client::setting_flags::{invalid, keys};
-use posthouse_client::time_zone;
+use posthouse_client::{range_list, time_zone};
 use posthouse_policy::credential::{CREATED_MAX, Credential};
 use posthouse_policy::setting::{Kind, Record};
 use posthouse_proto::rpc;
@@ -13,7 +13,8 @@ use posthouse_proto::v1::{CreateCredentialsRequest, ListRequest, PutCredentialRe
 use serde_json::{Value, json};
 
 use super::flags::{CreateArgs, CredentialFlags, Password, request};
-use crate::commands::shared::sheet::{self, FIX, Layout, PASSWORD, Row, Sheet};
+use crate::commands::shared::sheet::{self, ENABLED, FIX, Layout, PASSWORD, Row, Sheet};
+use crate::commands::shared::unknown_column::is_placeholder;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, finish};
@@ -27,8 +28,11 @@ const HASHING_TIME: Duration = Duration::from_secs(120);
 pub(super) async fn create(path: &Path, args: &CreateArgs, console: &Console) -> Result<Exit, Failure> {
     let sheet = Sheet::open(path, FILE_BYTES_MAX)?;
     let rows = sheet
-        .rows(&layout())?
+        .rows(&layout(), &args.sheet)?
         .ok_or_else(|| sheet.wrong(1, "no column is called user; the headings are such as user,sender,note"))?;
+    if !args.settings.settings.has(ENABLED) {
+        sheet.check_enabled(&rows)?;
+    }
     let mut credentials = read(&sheet, &rows, args)?;
     if time_zone::was_assumed() {
         console.client_in_zone().await?;
@@ -91,7 +95,7 @@ fn layout() -> Layout {
     Layout {
         columns: [vec!["user", "username", "login"], vec![PASSWORD]].into_iter().chain(settings).collect(),
         needed: 1,
-        alike: &["expired"],
+        own_lists: vec![output::csv::columns("credential-list")],
         rows_max: CREATED_MAX,
     }
 }
@@ -108,12 +112,16 @@ fn read(sheet: &Sheet, rows: &[Row], args: &CreateArgs) -> Result<Vec<PutCredent
             if cell.contains('\n') {
                 return Err(sheet.wrong(*line, format!("the {column} has a line break")));
             }
+            if is_placeholder(cell) {
+                return Err(sheet.wrong(*line, format!("the {column} is \"{cell}\", which stands for a missing value")));
+            }
             if sheet.is_guessed && !cell.is_ascii() {
                 return Err(sheet.wrong(*line, format!("the {column} is not UTF-8: save the file as CSV UTF-8")));
             }
         }
         let one =
             login(cells, args).map_err(|failure| failure.in_file(&format!("{}, line {line}", sheet.name), FIX))?;
+        Credential::check_new_user(user(&one)).map_err(|cause| sheet.wrong(*line, cause))?;
         if let Some(earlier) = lines.insert(Credential::canonical_user(user(&one)), line) {
             return Err(sheet.wrong(*line, format!("line {earlier} has the same user")));
         }
@@ -129,6 +137,10 @@ fn user(request: &PutCredentialRequest) -> &str {
 /// The values of a cell as options take them.
 fn values(key: &str, cell: &str) -> Result<Vec<String>, String> {
     Ok(match Credential::settings().find(|setting| setting.key() == key).map(|setting| setting.kind) {
+        _ if key == "source_ranges" => {
+            let entries: Vec<&str> = sheet::entries(cell).collect();
+            range_list::of_cell(&entries)?.iter().map(ToString::to_string).collect()
+        }
         Some(Kind::Expiry) => vec![sheet::date(cell)?],
         Some(Kind::List) => vec![sheet::entries(cell).collect::<Vec<_>>().join(",")],
         // The subject of a certificate has commas itself.

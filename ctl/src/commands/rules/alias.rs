@@ -12,6 +12,7 @@ use posthouse_proto::v1::{self, PutAddressRulesRequest, WriteReply};
 use super::alias_file;
 use crate::commands::shared::messages::recipients;
 use crate::commands::shared::noun::Noun;
+use crate::commands::shared::sheet::SheetFlags;
 use crate::commands::shared::{address_rules, dropped};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
@@ -82,6 +83,8 @@ pub(crate) struct AliasArgs {
     /// Add the lines of a file such as /etc/aliases, or a spreadsheet with the columns pattern and to; - is standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["pattern", "target", "if_revision"])]
     from_file: Option<PathBuf>,
+    #[command(flatten)]
+    sheet: SheetFlags,
     /// Domain of the user names in that file [default: they are left out]
     #[arg(long, value_name = "DOMAIN", conflicts_with = "pattern")]
     domain: Option<String>,
@@ -146,7 +149,7 @@ pub(crate) async fn run_alias(command: AliasCommand, console: &Console) -> Resul
         AliasCommand::Add(args) => args,
     };
     let mut rules = match &args.from_file {
-        Some(file) => alias_file::read(file, args.domain.as_deref(), &args.scope.connector)?,
+        Some(file) => alias_file::read(file, args.domain.as_deref(), &args.scope.connector, &args.sheet)?,
         None => Rules::new(),
     };
     let drops = [args.discard.then_some(Target::Discard), args.reject.then_some(Target::Reject)];

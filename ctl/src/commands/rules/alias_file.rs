@@ -12,7 +12,8 @@ use posthouse_policy::address::{
 };
 use posthouse_policy::state::ADDRESS_RULES_MAX;
 
-use crate::commands::shared::sheet::{Layout, Row, Sheet};
+use crate::commands::shared::sheet::{Layout, Row, Sheet, SheetFlags};
+use crate::commands::shared::unknown_column::is_placeholder;
 use crate::error::{Exit, Failure, code};
 use crate::output;
 
@@ -22,7 +23,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 ///
 /// # Errors
 /// When a line is not valid, or none can be used.
-pub(super) fn read(path: &Path, domain: Option<&str>, connector: &str) -> Result<Rules, Failure> {
+pub(super) fn read(path: &Path, domain: Option<&str>, connector: &str, flags: &SheetFlags) -> Result<Rules, Failure> {
     let file = path.display();
     let wrong = |what: String, cause: String| {
         Failure::new(Exit::Invalid, code::FILE, what, cause, "correct the file; nothing was changed")
@@ -33,7 +34,8 @@ pub(super) fn read(path: &Path, domain: Option<&str>, connector: &str) -> Result
     }
     let sheet = Sheet::open(path, FILE_BYTES_MAX)?;
     let columns = vec![vec!["pattern", "alias"], vec!["to", "target"], vec!["connector"]];
-    let rows = sheet.rows(&Layout { columns, needed: 2, alike: &[], rows_max: ADDRESS_RULES_MAX })?;
+    let own_lists = vec![output::csv::columns("alias-list")];
+    let rows = sheet.rows(&Layout { columns, needed: 2, own_lists, rows_max: ADDRESS_RULES_MAX }, flags)?;
     let lines = match rows {
         Some(_) => Vec::new(),
         None => aliases_file::read(&sheet.text).map_err(|(line, cause)| at(line, cause.to_owned()))?,
@@ -67,6 +69,11 @@ pub(super) fn read(path: &Path, domain: Option<&str>, connector: &str) -> Result
         if let Some(earlier) = places.insert(key.clone(), row.line) {
             return Err(at(row.line, format!("line {earlier} has the same pattern")));
         }
+        if row.entries("to").any(|text| text.parse::<Target>().is_err()) {
+            let targets: Vec<String> = rule.to.iter().map(ToString::to_string).collect();
+            let cell = row.text("to").unwrap_or_default();
+            sheet.note(&format!("line {}: \"{cell}\" is completed to {}", row.line, targets.join(", ")));
+        }
         rules.insert(key, rule);
     }
     // A large file takes several changes, so a circle must be found before the first.
@@ -87,16 +94,28 @@ pub(super) fn read(path: &Path, domain: Option<&str>, connector: &str) -> Result
 
 /// A row has the values of the command's options. `connector` fills an empty cell.
 fn of_row(row: &Row, domain: Option<&str>, connector: &str) -> Result<(RuleKey, AddressRule), String> {
-    let pattern = row.text("pattern").unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
+    let pattern = row.text("pattern").unwrap_or_default();
+    if is_placeholder(&pattern) {
+        return Err(format!("the pattern is \"{pattern}\", which stands for a missing value"));
+    }
+    let pattern = pattern.parse().map_err(|error| format!("{error}"))?;
     let key = RuleKey { pattern, connector: row.text("connector").unwrap_or_else(|| connector.to_owned()) };
     let target = |text: &str| {
-        text.parse::<Target>()
-            .or_else(|error| domain.and_then(|domain| format!("{text}@{domain}").parse().ok()).ok_or(error))
+        text.parse::<Target>().or_else(|error| match domain {
+            Some(domain) if is_user_name(text) => format!("{text}@{domain}").parse().map_err(|_| error),
+            _ => Err(error),
+        })
     };
     let to = row.entries("to").take(ALIAS_RESULTS_MAX + 1).map(target).collect::<Result<_, _>>();
     let rule = AddressRule { to: to.map_err(|error| error.to_string())?, ..AddressRule::default() };
     rule.check(MapKind::Alias, &key).map_err(|error| error.to_string())?;
     Ok((key, rule))
+}
+
+/// Whether `--domain` may complete a text. An address allows more, such as `#N/A`, and the 0 of an empty look-up.
+fn is_user_name(text: &str) -> bool {
+    let is_plain = text.chars().all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_' | '+' | '\''));
+    is_plain && text.contains(char::is_alphanumeric) && text != "0" && !is_placeholder(text)
 }
 
 struct Names<'a> {

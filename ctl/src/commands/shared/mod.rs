@@ -16,4 +16,5 @@ pub(crate) mod setup;
 pub(crate) mod sheet;
 pub(crate) mod spared;
 pub(crate) mod tested;
+pub(crate) mod unknown_column;
 pub(crate) mod usage;

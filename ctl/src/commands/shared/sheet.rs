@@ -1,21 +1,34 @@
-//! Spreadsheets as Excel, PowerShell and `-o csv` save them, for logins, ranges and aliases. What is not read is named.
+//! Spreadsheets as Excel, PowerShell and `-o csv` save them, for logins, ranges and aliases. What is not read is named,
+//! and stops the command if it may limit a row.
 
 use std::path::Path;
 
+use clap::Args;
 use posthouse_client::parse::grouped;
+use posthouse_policy::advice::CommandLine;
 use posthouse_runtime::csv_cell::original;
 use posthouse_runtime::text_file::{self, Foreign};
 
+use super::unknown_column::{Content, Example, UnknownColumn, is_limiting};
 use crate::error::{Exit, Failure, code};
 use crate::output;
 
 /// Lines in which the headings are looked for.
 const FIRST_LINES: usize = 50;
-/// Parts of headings that must not be left out.
-const LIMITING: [&str; 7] = ["expir", "until", "disabled", "sourceip", "quota", "limit", "mask"];
+/// Characters of a cell that an error shows.
+const SHOWN_CHARS_MAX: usize = 40;
 pub(crate) const FIX: &str = "correct the file; nothing was changed";
 /// The only column whose cells are taken exactly as they are.
 pub(crate) const PASSWORD: &str = "password";
+pub(crate) const ENABLED: &str = "enabled";
+
+/// Options of the commands that read a spreadsheet.
+#[derive(Debug, Default, Args)]
+pub(crate) struct SheetFlags {
+    /// With --from-file: leave out this column, although it may limit the rows; repeat it for several
+    #[arg(long, value_name = "HEADING", requires = "from_file")]
+    ignore_column: Vec<String>,
+}
 
 /// What a command reads.
 pub(crate) struct Layout {
@@ -23,8 +36,8 @@ pub(crate) struct Layout {
     pub(crate) columns: Vec<Vec<&'static str>>,
     /// So many of the first columns make a row the headings.
     pub(crate) needed: usize,
-    /// Columns of our own lists that only look like one of these columns.
-    pub(crate) alike: &'static [&'static str],
+    /// The columns of each of our own lists that the command reads back. Those that it leaves out limit nothing.
+    pub(crate) own_lists: Vec<Vec<&'static str>>,
     pub(crate) rows_max: usize,
 }
 
@@ -75,12 +88,49 @@ impl Layout {
 
     /// The column that a heading is probably meant for. Left out, it could drop a limit.
     fn near_miss(&self, heading: &str) -> Option<&'static str> {
-        let mut names = self.columns.iter().skip(self.needed).flatten().filter(|_| !self.alike.contains(&heading));
+        let mut names = self.columns.iter().skip(self.needed).flatten();
         names
             .find(|name| {
                 strsim::damerau_levenshtein(&folded(name), &folded(heading)) <= if name.len() > 6 { 2 } else { 1 }
             })
             .copied()
+    }
+
+    /// Why a column must not be left out of a sheet with so many `rows`, and what to do.
+    fn objection(&self, column: &UnknownColumn, rows: usize) -> Option<String> {
+        let heading = &column.heading;
+        if column.is_empty() {
+            return None;
+        }
+        if let Some(meant) = self.near_miss(heading) {
+            return Some(format!("\"{heading}\" may be misspelt; if so, call it {}", meant.replace('_', "-")));
+        }
+        if let Some(Example { content, line, cell }) = column.limit(rows) {
+            let shown: String = cell.chars().take(SHOWN_CHARS_MAX).collect();
+            let advice = match self.column(content.column()) {
+                // A column such as `Disabled` or `Blocked` has the opposite meaning.
+                Some(_) if *content == Content::Switches => {
+                    "delete the rows that it excludes, or replace it by a column enabled that has no in these rows and yes in all others".to_owned()
+                }
+                Some(_) => format!("call it {}", content.column().replace('_', "-")),
+                None => "delete the rows that it restricts".to_owned(),
+            };
+            let words = content.words();
+            return Some(format!(
+                "\"{heading}\" has {words}, such as {shown:?} in line {line}; if it is a limit, {advice}"
+            ));
+        }
+        let known: Vec<_> = self.columns.iter().flat_map(|names| names.first().copied()).collect();
+        is_limiting(&folded(heading))
+            .then(|| format!("\"{heading}\" looks like a limit; there are {}", known.join(", ")))
+    }
+
+    /// Whether a column is ours: it belongs to one of our own lists, and the sheet has most columns of that list.
+    fn is_own(&self, heading: &str, headings: &csv::StringRecord) -> bool {
+        self.own_lists.iter().filter(|list| list.contains(&heading)).any(|list| {
+            let present = list.iter().filter(|column| headings.iter().any(|heading| heading == **column));
+            2 * present.count() > list.len()
+        })
     }
 
     /// How many columns a line names, if it names the needed columns.
@@ -134,7 +184,7 @@ impl Sheet {
     }
 
     /// The rows that are not empty; `None` if no line has the headings.
-    pub(crate) fn rows(&self, layout: &Layout) -> Result<Option<Vec<Row>>, Failure> {
+    pub(crate) fn rows(&self, layout: &Layout, flags: &SheetFlags) -> Result<Option<Vec<Row>>, Failure> {
         let first: Vec<&str> = self.text.split_inclusive('\n').take(FIRST_LINES).collect();
         // A title can be the name of a column, so the line with the most names wins.
         let tries = first
@@ -171,10 +221,10 @@ impl Sheet {
                 return Err(self.wrong(line, "a quote is not closed"));
             }
             if headings.is_empty() {
-                headings = self.headings(layout, &record, line)?;
+                headings = record.iter().map(|heading| Heading::of(heading.trim(), &record, layout, flags)).collect();
                 continue;
             }
-            let cells = self.cells(&headings, &record, line)?;
+            let cells = self.cells(&mut headings, &record, line)?;
             if record.iter().any(|cell| !cell.trim().is_empty()) {
                 rows.push(Row { line, cells });
             }
@@ -185,65 +235,97 @@ impl Sheet {
         if rows.is_empty() {
             return Err(self.wrong(at + 1, "no row follows the headings"));
         }
+        self.leave_out(&headings, layout, rows.len())?;
         Ok(Some(rows))
     }
 
-    fn headings(&self, layout: &Layout, record: &csv::StringRecord, line: usize) -> Result<Vec<Heading>, Failure> {
-        let mut others = Vec::new();
-        let read = |heading| match (layout.column(heading), layout.near_miss(heading)) {
-            (Some(column), _) => Ok(Heading::Known(column)),
-            _ if heading.is_empty() => Ok(Heading::Missing),
-            (None, Some(meant)) => {
-                Err(self.wrong(line, format!("the column \"{heading}\" is unknown; call it {meant}, or remove it")))
+    /// Names the columns that are not read.
+    ///
+    /// # Errors
+    /// All columns that may limit the rows.
+    fn leave_out(&self, headings: &[Heading], layout: &Layout, rows: usize) -> Result<(), Failure> {
+        let mut left_out = Vec::new();
+        let mut limiting = Vec::new();
+        let mut objections = Vec::new();
+        for heading in headings {
+            match heading {
+                Heading::Ignored(heading) => left_out.push(heading.as_str()),
+                Heading::Unknown(column) => match layout.objection(column, rows) {
+                    Some(objection) => {
+                        limiting.push(&column.heading);
+                        objections.push(objection);
+                    }
+                    None => left_out.push(column.heading.as_str()),
+                },
+                Heading::Known(_) | Heading::Missing => {}
             }
-            (None, None)
-                if !layout.alike.contains(&heading) && LIMITING.iter().any(|stem| folded(heading).contains(stem)) =>
-            {
-                let known: Vec<_> = layout.columns.iter().flat_map(|names| names.first().copied()).collect();
-                Err(self.wrong(
-                    line,
-                    format!(
-                        "the column \"{heading}\" looks like a limit, and is unknown; there are {}",
-                        known.join(", ")
-                    ),
-                ))
-            }
-            (None, None) => {
-                others.push(heading);
-                Ok(Heading::Other)
-            }
-        };
-        let headings = record.iter().map(str::trim).map(read).collect::<Result<_, _>>()?;
-        if !others.is_empty() {
-            self.note(&format!("these columns are left out: {}", others.join(", ")));
         }
-        Ok(headings)
+        if !limiting.is_empty() {
+            let what = format!("{} has columns that may limit its rows, and would not be read", self.name);
+            let options = CommandLine::default().option("--ignore-column", limiting);
+            let fix =
+                format!("nothing was changed; correct the file, or if these columns limit nothing, add: {options}");
+            return Err(Failure::new(Exit::Invalid, code::FILE, what, objections.join("\n"), fix));
+        }
+        if !left_out.is_empty() {
+            self.note(&format!("these columns are left out: {}", left_out.join(", ")));
+        }
+        Ok(())
     }
 
     fn cells(
         &self,
-        headings: &[Heading],
+        headings: &mut [Heading],
         record: &csv::StringRecord,
         line: usize,
     ) -> Result<Vec<(&'static str, String)>, Failure> {
-        let filled = record.iter().enumerate().filter(|(_, cell)| !cell.trim().is_empty());
-        filled
-            .filter_map(|(at, cell)| match headings.get(at) {
-                Some(Heading::Known(PASSWORD)) => Some(Ok((PASSWORD, cell.to_owned()))),
-                Some(Heading::Known(column)) => Some(Ok((*column, original(cell.trim())))),
-                Some(Heading::Other) => None,
+        let mut cells = Vec::new();
+        for (at, cell) in record.iter().enumerate().filter(|(_, cell)| !cell.trim().is_empty()) {
+            match headings.get_mut(at) {
+                Some(Heading::Known(PASSWORD)) => cells.push((PASSWORD, cell.to_owned())),
+                Some(Heading::Known(column)) => cells.push((*column, original(cell.trim()))),
+                Some(Heading::Unknown(column)) => column.add(line, cell.trim()),
+                Some(Heading::Ignored(_)) => {}
                 Some(Heading::Missing) | None => {
-                    Some(Err(self.wrong(line, "a cell has no heading; a text with the separator in it needs quotes")))
+                    return Err(self.wrong(line, "a cell has no heading; a text with the separator in it needs quotes"));
                 }
-            })
-            .collect()
+            }
+        }
+        Ok(cells)
+    }
+
+    /// Refuses an empty cell among the filled cells of the column `enabled`, because people mark only the rows that count.
+    pub(crate) fn check_enabled(&self, rows: &[Row]) -> Result<(), Failure> {
+        let is_filled = |row: &Row| row.text(ENABLED).is_some();
+        match rows.iter().find(|row| !is_filled(row)) {
+            Some(empty) if rows.iter().any(is_filled) => {
+                Err(self.wrong(empty.line, "enabled is empty; write yes or no"))
+            }
+            _ => Ok(()),
+        }
     }
 }
 
 enum Heading {
     Known(&'static str),
-    Other,
+    Unknown(Box<UnknownColumn>),
+    /// It is known to limit nothing.
+    Ignored(String),
     Missing,
+}
+
+impl Heading {
+    fn of(heading: &str, all: &csv::StringRecord, layout: &Layout, flags: &SheetFlags) -> Self {
+        let is_ignored = flags.ignore_column.iter().any(|ignored| folded(ignored) == folded(heading));
+        match layout.column(heading) {
+            _ if heading.is_empty() => Self::Missing,
+            _ if is_ignored => Self::Ignored(heading.to_owned()),
+            Some(column) => Self::Known(column),
+            None if layout.is_own(heading, all) => Self::Ignored(heading.to_owned()),
+            // A heading may have several lines.
+            None => Self::Unknown(Box::new(UnknownColumn::new(&heading.replace('\n', " ")))),
+        }
+    }
 }
 
 /// A date of Excel, such as `31.12.2027` or `12/31/2027 8:00`, as options take it. Other text stays.
@@ -273,8 +355,16 @@ mod tests {
     use super::*;
 
     fn rows(bytes: &[u8]) -> Result<Vec<Row>, String> {
-        let layout = Layout { columns: vec![vec!["user", "login"], vec!["note"]], needed: 1, alike: &[], rows_max: 2 };
-        Sheet::decode(String::new(), bytes)?.rows(&layout).map(Option::unwrap).map_err(|failure| format!("{failure:?}"))
+        let layout = Layout {
+            columns: vec![vec!["user", "login"], vec!["note"]],
+            needed: 1,
+            own_lists: Vec::new(),
+            rows_max: 2,
+        };
+        Sheet::decode(String::new(), bytes)?
+            .rows(&layout, &SheetFlags::default())
+            .map(Option::unwrap)
+            .map_err(|failure| format!("{failure:?}"))
     }
 
     #[test]
@@ -299,9 +389,9 @@ mod tests {
             ("user,note\na,\"x\nb,y", ["line 2", "not closed"]),
             ("user,note\na,\"x\nb,\"y\"", ["line 2", "not closed"]),
             ("user,note\na,\"x\ny\"\nb,c,d", ["line 4", "no heading"]),
-            ("user,Expiry date\na,b", ["line 1", "like a limit"]),
+            ("user,Expiry date\na,b", ["Expiry date", "like a limit"]),
             ("user\na\nuser,note\nb,c", ["line 3", "second table"]),
-            ("user,noet\na,b", ["line 1", "call it note"]),
+            ("user,noet\na,b", ["noet", "call it note"]),
             ("user\na\nb\nc\n\"", ["line 4", "at most 2"]),
             ("PK\x03\x04\0", ["Excel workbook", "CSV"]),
         ] {

@@ -132,6 +132,11 @@ struct Prepared {
 async fn prepare(context: &Context, actor: &Actor, request: &v1::PutCredentialRequest) -> Result<Prepared, Status> {
     let from = request.credential.clone().unwrap_or_default();
     let (create, user) = (request.create, from.user.trim().to_lowercase());
+    if create {
+        let refused =
+            |cause| invalid("PH-CRED-003", "the user name is not valid", cause, "type the name instead of copying it");
+        Credential::check_new_user(&user).map_err(refused)?;
+    }
     if create && !from.own_addresses() && from.senders.as_ref().is_none_or(|senders| senders.values.is_empty()) {
         return Err(reject(
             "PH-CRED-004",

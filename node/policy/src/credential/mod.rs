@@ -106,6 +106,8 @@ pub enum CredentialError {
     /// An invalid user name.
     #[error("user must have 1 to {USER_CHARS_MAX} characters in lower case, without control characters or spaces")]
     User,
+    #[error("the user name has the invisible character U+{0:04X}, which no device can type")]
+    Invisible(u32),
     /// No password and no certificate, too many passwords, or two with the same id.
     #[error("it must have 1 to {VERIFIERS_MAX} passwords, or a client certificate")]
     Verifiers,
@@ -170,6 +172,21 @@ impl Credential {
     #[must_use]
     pub fn canonical_user(user: &str) -> String {
         user.trim().to_lowercase()
+    }
+
+    /// Checks the name of a new login. Stored names are not checked, so this is no rule of `apply`.
+    ///
+    /// # Errors
+    /// When it has a character that copying leaves behind, and that cannot be seen or typed.
+    pub fn check_new_user(user: &str) -> Result<(), CredentialError> {
+        let is_invisible = |c: &char| {
+            matches!(
+                u32::from(*c),
+                0xAD | 0x34F | 0x61C | 0x115F | 0x1160 | 0x180E | 0x200B..=0x200F | 0x202A..=0x202E | 0x2060..=0x206F
+                    | 0x3164 | 0xFE00..=0xFE0F | 0xFEFF | 0xFFA0 | 0xE_0000..=0xE_0FFF
+            )
+        };
+        user.chars().find(is_invisible).map_or(Ok(()), |c| Err(CredentialError::Invisible(c.into())))
     }
 
     /// Checks the credential by itself, without the rest of the state.

@@ -11,6 +11,7 @@ mod narrow;
 mod postfix_judge;
 mod postfix_tables;
 mod quotas;
+mod same_values;
 mod saved_files;
 
 use std::net::SocketAddr;

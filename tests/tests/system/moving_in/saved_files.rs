@@ -16,6 +16,8 @@ fn saved_files_are_read() {
         cluster;
         passwords_go_to_a_new_file,
         an_inventory_keeps_what_it_does_not_give,
+        a_sheet_grants_no_more_than_its_cells,
+        an_inventory_needs_one_confirmation,
         any_accepted_name_is_read_back,
         one_thing_has_one_name,
         a_list_can_be_larger_than_a_request,
@@ -53,6 +55,55 @@ fn an_inventory_keeps_what_it_does_not_give(cluster: &TestCluster) {
     cluster.ctl.says(&add("address\n127.0.44.2\n127.0.44.3/24\n"), 8, &["line 3"]);
     cluster.ctl.says(&add("address,owner\n127.0.44.2,Bob\n127.0.44.3,B\u{1b}ob\n"), 8, &["line 3", "owner"]);
     assert!(!cluster.ctl.says("allowlist list printers -o csv", 0, &["Anna", "hall", "2099-12-31"]).contains("44.2"));
+}
+
+fn a_sheet_grants_no_more_than_its_cells(cluster: &TestCluster) {
+    const RANGES: &str = "allowlist add printers";
+    const LOGINS: &str = "credential create --generate --sender a@corp.example";
+    const ALIASES: &str = "alias add --domain corp.example";
+    let ctl = &cluster.ctl;
+    let read = |command: &str, rows: &str| format!("{command} --from-file {}", file(cluster, "in.csv", rows));
+    let before = ctl.ok(&["export"]);
+    for (command, rows, words) in [
+        (RANGES, "IP,Action\n127.0.47.8,deny", "\"deny\" in line 2"),
+        (RANGES, "IP,End date\n127.0.47.8,2099-12-31", "call it expires"),
+        (RANGES, "IP;Gültig bis\n127.0.47.7;unbefristet\n127.0.47.8;31.12.2099", "line 3"),
+        (RANGES, "IP,Enabled\n127.0.47.7,yes\n127.0.47.8,", "line 3"),
+        (RANGES, "IP,Enabled\n127.0.47.8,later", "line 2"),
+        (RANGES, "IP,expired\n127.0.47.8,true", "expired"),
+        (LOGINS, "user,Allowed IPs\nfax2,127.0.47.8", "call it source-ranges"),
+        (LOGINS, "user,Blocked\nfax2,yes", "enabled that has no in these rows"),
+        (LOGINS, "user,Enabled\nfax2,yes\nfax3,", "line 3"),
+        (LOGINS, "user\nfax2\u{200b}", "line 2"),
+        (LOGINS, "user,password\nfax2,#N/A", "line 2"),
+        (ALIASES, "pattern,to\nsales@corp.example,#N/A", "in.csv:2"),
+        (ALIASES, "pattern,to\nsales@corp.example,-", "in.csv:2"),
+        (ALIASES, "pattern,to\nsales@corp.example,n/a", "in.csv:2"),
+        (ALIASES, "pattern,to\n#N/A,anna", "in.csv:2"),
+        (ALIASES, "pattern,to,Ends\nsales@corp.example,anna,2026-12-31", "Ends"),
+    ] {
+        ctl.says(&format!("{} --yes", read(command, rows)), 8, &[words]);
+    }
+    ctl.says(&format!("{LOGINS} fax2\u{200b}"), 8, &["U+200B"]);
+    assert_eq!(ctl.ok(&["export"]), before);
+
+    ctl.says(&read(RANGES, "IP,Device,Enabled\n127.0.47.7,mfp,TRUE\n127.0.47.8,old fax,FALSE"), 0, &["line 3"]);
+    assert!(!ctl.says("allowlist list printers", 0, &["127.0.47.7"]).contains("127.0.47.8"));
+    let names = "pattern,to\nsales@corp.example,\"Berg, Anna\"";
+    ctl.says(&read(ALIASES, names), 0, &["line 2: \"Berg, Anna\" is completed to Berg@corp.example, Anna@"]);
+}
+
+fn an_inventory_needs_one_confirmation(cluster: &TestCluster) {
+    let add = |rows: &str| format!("allowlist add printers --from-file {}", file(cluster, "in.csv", rows));
+    let plain = "IP,Name,Model,MAC,Floor,Room,Firmware,Warranty until\n\
+                 127.0.48.1,mfp-1,HP M428,00:1b:a9:12:34:56,1,2.14,4.2.1,";
+    cluster.ctl.says(&add(plain), 0, &["left out: Name, Model"]);
+
+    let dated = add("IP,Bought on,Colour,Gateway\n127.0.48.2,2021-03-01,yes,127.0.48.254");
+    let refusal = cluster.ctl.says(&dated, 8, &[]);
+    let (_, options) = refusal.lines().find_map(|line| line.split_once("add: ")).unwrap();
+    cluster.ctl.says(&format!("{dated} {options}"), 0, &["127.0.48.2", "left out: Bought on, Colour, Gateway"]);
+    cluster.ctl.says(&format!("{dated} --ignore-column colour"), 8, &["Bought on"]);
 }
 
 fn a_list_can_be_larger_than_a_request(cluster: &TestCluster) {
