@@ -179,6 +179,10 @@ pub(crate) async fn finish(
             ),
             "posthousectl cluster status",
         )),
+        Some((_, Err(failure))) if failure.exit_code() == Exit::NotPermitted as u8 => {
+            output::note("your own access has ended, so it is not confirmed that all nodes use the change");
+            Ok(Exit::Done)
+        }
         Some((_, Err(failure))) => Err(Failure::new(
             Exit::TimedOut,
             code::NOT_CONFIRMED,

@@ -901,7 +901,7 @@ pub const ALL: &[ProblemCode] = &[
         "PH-JOIN-010",
         Exit::NotPermitted,
         "The join secret was refused.",
-        "The node that was asked has another secret or none, or belongs to another cluster.",
+        "The node that was asked has another secret or none, or belongs to another cluster. A secret of posthouse setup admits no machine.",
         "Compare the secret files of both machines. For an API token: posthousectl user list.",
     ),
     row(
@@ -951,7 +951,7 @@ pub const ALL: &[ProblemCode] = &[
         Exit::No,
         "A node with this name is a member.",
         "Names are unique. The name of a removed node can be used again.",
-        "Use another node.name in the node file. To replace a lost node: posthousectl node add --token TOKEN --replaces NAME.",
+        "Use another node.name in the node file. To replace a lost node: posthousectl node add --replaces NAME.",
     ),
     row(
         "PH-NODE-003",
@@ -972,7 +972,7 @@ pub const ALL: &[ProblemCode] = &[
         Exit::Other,
         "This node is not in a cluster yet.",
         "It has neither created nor joined one.",
-        "On the first node: posthousectl cluster init. On others: posthousectl node add --token TOKEN.",
+        "On the first node: posthousectl cluster init. On others: posthousectl node add.",
     ),
     row(
         "PH-NODE-006",

@@ -87,7 +87,8 @@ const STEPS = {
     await person.press("link", "Replace");
     await person.sees("That removes n3 for good");
     await person.press("button", "Replace n3");
-    fs.writeFileSync(file, await person.page.locator("[data-copy^='sudo posthouse setup']").getAttribute("data-copy"));
+    const copied = (start) => person.page.locator(`[data-copy^='${start}']`).getAttribute("data-copy");
+    fs.writeFileSync(file, `${await copied("sudo posthouse setup")} <<END\n${await copied("PHJ1-")}\nEND`);
   }],
   replaced: ["viewer", 0, (person, address) => isInService(person, "n3", address)],
 };

@@ -40,6 +40,7 @@ pub use cluster::join::JoinService;
 pub use cluster::local::{ExchangePeers, Lifecycle, LocalService};
 pub use cluster::new_machine::NewMachineService;
 pub use cluster::safety::Restoration;
+pub use cluster::setup_secrets::is_secret_of_setup;
 pub use context::alert_results::AlertResults;
 pub use context::front_reports::FrontReports;
 pub use context::last_backup::LastBackup;

@@ -15,6 +15,8 @@ pub struct Own<'a> {
     pub process: &'a str,
     /// `join.cluster_exists` in its file.
     pub cluster_exists: bool,
+    /// Its secret is that of `posthouse setup`, which admits no machine.
+    pub needs_token: bool,
 }
 
 /// An address that was asked.
@@ -109,6 +111,14 @@ pub fn next_step(own: Own<'_>, asked: &[Asked]) -> Step {
         ));
     };
     let name = own.name;
+    if own.needs_token {
+        let replaces = cluster.known_at.as_ref().map(|_| name);
+        let add = command!("sudo posthousectl node add").option("--replaces", replaces);
+        return Step::Wait(format!(
+            "{name} needs a join token, unless a volume with its data can be mounted; on a member: posthousectl cluster \
+             join-token create; then here: {add}"
+        ));
+    }
     if cluster.is_removed {
         let allow = command!("posthousectl node allow", name);
         return Step::Wait(format!("{name} was removed; to let it join again: {allow}"));
@@ -125,7 +135,7 @@ pub fn next_step(own: Own<'_>, asked: &[Asked]) -> Step {
             } else {
                 format!(
                     "the cluster has {name} at {address}, which does not answer and may only be cut off; if it is lost: {}",
-                    command!("sudo posthousectl node add --token TOKEN --replaces", name)
+                    command!("sudo posthousectl node add --replaces", name)
                 )
             })
         }
@@ -234,7 +244,7 @@ mod tests {
             Asked { address: format!("a{number}"), source, answer }
         };
         let asked: Vec<Asked> = (1..).zip(letters.chars()).map(ask).collect();
-        next_step(Own { name: "n", process: &own.to_string(), cluster_exists: false }, &asked)
+        next_step(Own { name: "n", process: &own.to_string(), cluster_exists: false, needs_token: false }, &asked)
     }
 
     #[track_caller]
@@ -306,14 +316,15 @@ mod tests {
             let answer = Ok(Answer { process, founders, standing: Standing::Empty });
             Asked { address: address.to_owned(), source: Source::Founder, answer }
         });
-        next_step(Own { name: "n", process: "1", cluster_exists: false }, &asked)
+        next_step(Own { name: "n", process: "1", cluster_exists: false, needs_token: false }, &asked)
     }
 
     #[test]
     fn a_cluster_that_exists_is_not_created_again() {
         let answer = Ok(Answer { process: "1".to_owned(), founders: vec!["a".to_owned()], standing: Standing::Empty });
         let asked = [Asked { address: "a".to_owned(), source: Source::Founder, answer }];
-        let step = |cluster_exists| next_step(Own { name: "n", process: "1", cluster_exists }, &asked);
+        let step =
+            |cluster_exists| next_step(Own { name: "n", process: "1", cluster_exists, needs_token: false }, &asked);
         assert_eq!(step(false), Step::Create);
         waits(&step(true), "mount the data directories");
     }

@@ -98,7 +98,8 @@ impl<'a> Asker<'a> {
         let channel = Endpoint::from_static("http://node.posthouse.internal").connect_with_connector(connector).await;
         let channel = channel.map_err(|error| Status::unavailable(deepest(&error)))?;
         if join.is_some() {
-            older_members::check(std::iter::once((address.to_owned(), channel.clone()))).await?;
+            older_members::check(std::iter::once((address.to_owned(), channel.clone())), older_members::PATIENCE)
+                .await?;
         }
         let binding = exported.get().copied().flatten().ok_or_else(|| Status::unavailable("it has no TLS 1.3"))?;
         let request = v1::AskRequest {

@@ -15,8 +15,8 @@ use posthouse_core::tls::{self, Dialer, issue_certificate};
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
 use posthouse_policy::state::{
-    Administrator, AdministratorRole, Change, ClusterFacts, Command, LEVEL, Member, MemberRole, MemberState,
-    NewCluster, Outcome, SettingKey, Settings,
+    Administrator, AdministratorRole, Change, ClusterFacts, Command, FIRST_ADMINISTRATOR, LEVEL, Member, MemberRole,
+    MemberState, NewCluster, Outcome, SettingKey, Settings,
 };
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, join_client::JoinClient, peer_client::PeerClient};
@@ -32,8 +32,6 @@ use super::older_members;
 
 /// The first node's id.
 const FIRST_NODE_ID: u64 = 1;
-/// The administrator whose certificate `cluster init` creates.
-const ADMINISTRATOR: &str = "admin";
 /// The administrator with the token of `join.admin_token_file`.
 const TOKEN_ADMINISTRATOR: &str = "automation";
 /// Time limit for a joining node to be admitted and catch up.
@@ -130,7 +128,7 @@ async fn create(
         authority.issue_identity(role, holder, now).map_err(|error| broken("a certificate cannot be made", error))
     };
     let own = issue(IdentityRole::Node, &config.node.name)?;
-    let admin = issue(IdentityRole::Admin, ADMINISTRATOR)?;
+    let admin = issue(IdentityRole::Admin, FIRST_ADMINISTRATOR)?;
     let host = |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned();
     let server_names = server_names(&request.smtp_names, [config.fqdn(), host(&config.advertise())]);
     let server_names = server_names.map_err(|error| {
@@ -181,9 +179,9 @@ async fn create(
     };
     let token = token_administrator(node, at_ms).await?;
     let first_administrator = Administrator {
-        name: ADMINISTRATOR.to_owned(),
+        name: FIRST_ADMINISTRATOR.to_owned(),
         role: AdministratorRole::Admin,
-        public_key: chain_public_key(&admin.chain_pem),
+        public_key: if request.without_certificate { String::new() } else { chain_public_key(&admin.chain_pem) },
         token_sha256: String::new(),
         expires_at_ms: None,
         disabled: false,
@@ -310,7 +308,7 @@ pub(super) async fn ask_to_join(token: &str, expected: &[&str], request: v1::Joi
         return Err(failure(Exit::Invalid, "PH-JOIN-006", "the join token is for another role", cause, fix));
     }
     let member = |endpoint: &String| Some((endpoint.clone(), tls::join_channel(endpoint, &token.ca_sha256).ok()?));
-    older_members::check(token.endpoints.iter().filter_map(member)).await?;
+    older_members::check(token.endpoints.iter().filter_map(member), older_members::PATIENCE).await?;
     let (key_pem, csr_pem) = Identity::request().map_err(|error| broken("no key can be made", error))?;
     let deadline = Instant::now() + LEADER_WAIT;
     loop {

@@ -38,6 +38,9 @@ use super::{AppError, bootstrap, older_members};
 /// Time limit for closing the HTTP and administration sockets.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a silent node delays a start. A front asks at each start, and clients wait for it.
+const VERSIONS_PATIENCE: Duration = Duration::from_secs(1);
+
 /// How long a successor waits for its backends to be up before it serves.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(20);
@@ -146,7 +149,7 @@ pub async fn run_front(
             tracing::warn!(
                 front = %front.config.front.name,
                 next_step = "on a member: posthousectl cluster join-token create --role front",
-                then = "here: posthousectl front add --token TOKEN",
+                then = "here: posthousectl front add",
                 socket = %socket.display(),
                 "this front belongs to no cluster yet"
             );
@@ -186,7 +189,7 @@ async fn check_versions(config: &FrontConfig) -> Result<(), AppError> {
     }
     let dialer = Dialer::new(&identity)?;
     let channels = nodes.into_iter().map(|(name, address)| (name, dialer.channel(&address, "")));
-    Ok(older_members::check(channels).await?)
+    Ok(older_members::check(channels, VERSIONS_PATIENCE).await?)
 }
 
 fn pages(front: &Arc<Front>, metrics: PrometheusHandle) -> Pages {
@@ -308,10 +311,9 @@ impl Lifecycle for Front {
             next_step: if joined.is_some() {
                 "posthousectl front list".to_owned()
             } else if let Some(reason) = &*self.waits_to_join.borrow() {
-                format!("it joins by itself, and waits: {reason}")
+                format!("it waits to join: {reason}")
             } else {
-                "posthousectl front add --token TOKEN (made by: posthousectl cluster join-token create --role front)"
-                    .to_owned()
+                "posthousectl front add (made by: posthousectl cluster join-token create --role front)".to_owned()
             },
             kind: IdentityRole::Front.as_str().to_owned(),
             role: IdentityRole::Front.as_str().to_owned(),

@@ -14,11 +14,12 @@ use posthouse_core::tls::Dialer;
 use posthouse_policy::release;
 use posthouse_proto::problem::Exit;
 use posthouse_runtime::shutdown::run_blocking;
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use tonic::transport::Channel;
 
 /// A member that has not answered by then counts as stopped.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 /// A simulated cluster has one version.
 const IS_SIMULATED: bool = cfg!(feature = "simulation");
 
@@ -50,20 +51,30 @@ fn way() -> String {
 
 /// Asks the members, each with its name or address. Once a member is upgraded, the older members are left out instead,
 /// and must not keep further machines from serving.
-pub(super) async fn check(members: impl Iterator<Item = (String, Channel)>) -> Result<(), OlderMembers> {
+///
+/// `patience` is the wait for silent members while no member has turned out to be too old.
+pub(super) async fn check(
+    members: impl Iterator<Item = (String, Channel)>,
+    patience: Duration,
+) -> Result<(), OlderMembers> {
     if IS_SIMULATED {
         return Ok(());
     }
     let mut answers = FuturesUnordered::new();
     for (name, channel) in members {
-        answers.push(async move { (name, tokio::time::timeout(ANSWER_TIMEOUT, MemberRelease::ask(channel)).await) });
+        answers.push(async move { (name, MemberRelease::ask(channel).await) });
     }
+    let began = Instant::now();
+    let mut deadline = began + patience;
     let mut older = Vec::new();
-    while let Some((name, answer)) = answers.next().await {
+    while let Ok(Some((name, answer))) = timeout_at(deadline, answers.next()).await {
         match answer {
-            Ok(MemberRelease::Upgraded) => return Ok(()),
-            Ok(MemberRelease::TooOld) => older.push(name),
-            Ok(MemberRelease::Other) | Err(_) => {}
+            MemberRelease::Upgraded => return Ok(()),
+            MemberRelease::TooOld => {
+                older.push(name);
+                deadline = began + PATIENCE;
+            }
+            MemberRelease::Other => {}
         }
     }
     older.sort();
@@ -86,5 +97,5 @@ pub(super) async fn check_for_node(data_dir: &Path) -> Result<(), OlderMembers> 
 
     let Ok(dialer) = Dialer::new(&identity) else { return Ok(()) };
     let channels = others.into_iter().map(|member| (member.name, dialer.channel(&member.rpc_address, "")));
-    check(channels).await
+    check(channels, PATIENCE).await
 }

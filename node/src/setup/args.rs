@@ -5,18 +5,16 @@ use std::net::IpAddr;
 
 use clap::Args;
 use ipnet::IpNet;
+use posthouse_policy::state::FRONT_PREFIX;
 use posthouse_runtime::config_file::is_name;
 use posthouse_runtime::interfaces::{has_interface, is_machine_address};
-
-/// The name of a front is that of its node with this prefix.
-pub(super) const FRONT_PREFIX: &str = "front-";
 
 #[derive(Args, Default)]
 #[command(after_help = "Examples:
   sudo posthouse setup
   sudo posthouse setup --vip 10.20.0.25 --smtp-name smtp.corp.example
-  sudo posthouse setup --join TOKEN
-  sudo posthouse setup --join TOKEN --replaces n3
+  sudo posthouse setup --join
+  sudo posthouse setup --join --replaces n3
 
 In a terminal it asks for what is missing. It can be repeated, and goes on after an interruption.
 Exit codes: 0 done, 1 a check or step has failed, 2 wrong usage.")]
@@ -30,9 +28,11 @@ pub(crate) struct SetupArgs {
     /// DNS name that devices use, for the first certificate of a new cluster
     #[arg(long, value_name = "NAME", value_parser = host_name, conflicts_with = "join")]
     pub smtp_name: Option<String>,
-    /// Join a cluster. The first machine prints the token, and so does posthousectl cluster join-token create
+    /// Join a cluster: asks for the join token, or reads it from standard input. A token in the arguments is logged by sudo,
+    /// and so is revoked after its first use
     #[arg(long, value_name = "TOKEN")]
-    pub join: Option<String>,
+    #[allow(clippy::option_option, reason = "clap's type for a flag whose value is optional")]
+    pub join: Option<Option<String>>,
     /// Take the place of this node, whose machine is lost
     #[arg(long, value_name = "NODE", requires = "join")]
     pub replaces: Option<String>,

@@ -1,19 +1,16 @@
 //! The end of the setup: a context for the person who called it, and what to do next.
 
 use posthouse_policy::advice::{CommandLine, command};
+use posthouse_policy::state::FIRST_ADMINISTRATOR;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use super::error::{Obstacle, Result};
+use super::join_token;
 use super::local::{Process, options};
 use super::machine::Machine;
 use super::system;
 use super::terminal::{Report, print};
-
-/// The administrator that a new cluster has.
-const FIRST_ADMINISTRATOR: &str = "admin";
-/// With the first machine they are three, of which one may fail.
-const FURTHER_MACHINES: u32 = 2;
 
 pub(super) async fn finish(machine: &mut Machine, node: &mut Process, report: &Report) -> Result<()> {
     // Root has the local socket.
@@ -34,10 +31,7 @@ pub(super) async fn finish(machine: &mut Machine, node: &mut Process, report: &R
         return Ok(());
     }
 
-    let request = v1::CreateJoinTokenRequest { uses: FURTHER_MACHINES, options: options(), ..Default::default() };
-    let token = node.admin.send(rpc::CreateJoinToken, &request).await?.token;
-    let join = command!("sudo posthouse setup --join", token);
-    print(format!("\nFor failover, run this line on two more machines within an hour. Keep it secret:\n\n  {join}"));
+    join_token::print_new(node, report).await?;
 
     let request =
         v1::CreateConsoleLinkRequest { user: FIRST_ADMINISTRATOR.to_owned(), options: options(), ..Default::default() };
@@ -76,10 +70,10 @@ async fn give_context(login: &str, machine: &Machine, node: &mut Process, report
 
 /// Issues a certificate, and returns a file as `user add` writes it.
 async fn new_context(login: &str, machine: &Machine, node: &mut Process) -> Result<String> {
-    // A person has one certificate, so each machine's account is a person of its own.
+    // A person has one certificate, so each machine's account is a person of its own, which ends with the machine.
     let plain: String =
         login.chars().map(|c| if c.is_ascii_alphanumeric() || "._".contains(c) { c } else { '-' }).collect();
-    let name = if machine.is_founding { FIRST_ADMINISTRATOR.to_owned() } else { format!("{plain}@{}", machine.name) };
+    let name = format!("{plain}@{}", machine.name);
     let people = node.admin.send(rpc::ListAdministrators, &v1::ListRequest::default()).await?.administrators;
     let create = people.iter().all(|person| person.name != name);
     let role = if create { "admin".to_owned() } else { String::new() };

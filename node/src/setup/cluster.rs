@@ -1,4 +1,4 @@
-//! Questions of a new machine to the members: what the cluster is like, whether ports and clocks fit, and the secrets.
+//! Questions of a new machine to the members: what the cluster is like, whether ports and clocks fit, and the secret.
 
 use std::error::Error;
 use std::io;
@@ -106,10 +106,10 @@ async fn check_link(token: &JoinTokenText, node: &v1::SurveyedNode, machine: &Ma
     found.into_result()
 }
 
-/// The secrets of `[join]`, from the first of these members that has them. `None` if those that answer have no `[join]`.
+/// The secret of setup, from the first of these members that has it. `None` if the members were installed by hand.
 pub(super) async fn secrets(identity: &Identity, members: &[&v1::Member]) -> Result<Option<v1::JoinSecretsReply>> {
     let failed =
-        |cause: String| Obstacle::new("no member sends the secrets of [join]", cause, "sudo posthousectl status");
+        |cause: String| Obstacle::new("no member sends the secret of [join]", cause, "sudo posthousectl status");
     let dialer = Dialer::new(identity).map_err(|error| failed(error.to_string()))?;
     let mut causes = Vec::new();
     for member in members {

@@ -11,7 +11,7 @@ use super::args::SetupArgs;
 use super::checks;
 use super::cluster::NEW_LINE;
 use super::error::{Obstacle, Result};
-use super::files::{self, FRONT_FILE, FRONT_SECRET, NODE_FILE, NODE_LIST, NODE_SECRET};
+use super::files::{self, FRONT_FILE, NODE_FILE, NODE_LIST, NODE_SECRET};
 use super::machine::{self, FRONT_DATA, Machine, NODE_DATA};
 use super::system::{self, NODE_UNIT};
 use super::values::{fqdn, node_name};
@@ -44,7 +44,7 @@ pub(super) async fn find_earlier(args: &SetupArgs) -> Result<Option<Machine>> {
             // A spool alone is no obstacle: it may be rescued from a lost machine, and the node keeps its messages.
             let raft = format!("{NODE_DATA}/raft");
             let front = format!("{FRONT_DATA}/identity.json");
-            checks::nothing_exists(&[NODE_FILE, FRONT_FILE, NODE_SECRET, FRONT_SECRET, NODE_LIST, &raft, &front])?;
+            checks::nothing_exists(&[NODE_FILE, FRONT_FILE, NODE_SECRET, NODE_LIST, &raft, &front])?;
             return Ok(None);
         }
         (None, Some(identity)) if Path::new(NODE_FILE).exists() => {
@@ -74,7 +74,7 @@ pub(super) async fn find_earlier(args: &SetupArgs) -> Result<Option<Machine>> {
                 );
                 return Err(of_another(&identity.name, cause).into());
             };
-            checks::nothing_exists(&[FRONT_FILE, NODE_SECRET, FRONT_SECRET, NODE_LIST])?;
+            checks::nothing_exists(&[FRONT_FILE, NODE_SECRET, NODE_LIST])?;
             let fqdn = fqdn(args, &name, None).await;
             Machine::new(name, fqdn, address)
         }
@@ -126,12 +126,9 @@ pub(super) fn must_fit(mut earlier: Machine, args: &SetupArgs, survey: Option<&S
         return Err(Obstacle::new(what, "the token is for another cluster", again).into());
     }
     if !earlier.is_member && !earlier.is_founding && args.join.is_none() {
-        return Err(Obstacle::new(
-            what,
-            "it has not joined yet",
-            format!("add --join TOKEN. For a new token, {NEW_LINE}"),
-        )
-        .into());
+        return Err(
+            Obstacle::new(what, "it has not joined yet", format!("add --join. For a new token, {NEW_LINE}")).into()
+        );
     }
 
     let flags = [

@@ -16,7 +16,6 @@ pub(super) const DIRECTORY: &str = "/etc/posthouse";
 pub(super) const NODE_FILE: &str = "/etc/posthouse/node.toml";
 pub(super) const FRONT_FILE: &str = "/etc/posthouse/front.toml";
 pub(super) const NODE_SECRET: &str = "/etc/posthouse/node.secret";
-pub(super) const FRONT_SECRET: &str = "/etc/posthouse/front.secret";
 /// `join.discover_file`.
 pub(super) const NODE_LIST: &str = "/etc/posthouse/nodes";
 pub(super) const RECORD: &str = "/etc/posthouse/setup.json";

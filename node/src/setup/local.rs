@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use posthouse_policy::state::SETUP_REASON;
 use posthouse_proto::rpc::{self, AdminClient};
 use posthouse_proto::v1::{self, local_client::LocalClient};
 use posthouse_proto::words::LocalState;
@@ -76,7 +77,7 @@ impl Process {
 
 /// Gives a change its reason in the history.
 pub(super) fn options() -> Option<v1::WriteOptions> {
-    Some(v1::WriteOptions { reason: "posthouse setup".to_owned(), ..Default::default() })
+    Some(v1::WriteOptions { reason: SETUP_REASON.to_owned(), ..Default::default() })
 }
 
 /// Connects at the first call, and again after the process has restarted.

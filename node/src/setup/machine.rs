@@ -10,7 +10,7 @@ use posthouse_front::FrontConfig;
 use serde::{Deserialize, Serialize};
 
 use super::error::{Obstacle, Result};
-use super::files::{self, FRONT_FILE, FRONT_SECRET, NODE_FILE, NODE_LIST, NODE_SECRET, RECORD};
+use super::files::{self, FRONT_FILE, NODE_FILE, NODE_LIST, NODE_SECRET, RECORD};
 
 pub(super) const NODE_DATA: &str = "/var/lib/posthouse";
 pub(super) const FRONT_DATA: &str = "/var/lib/posthouse-front";
@@ -33,12 +33,12 @@ pub(super) struct Machine {
     pub smtp_name: Option<String>,
     /// `None`: those of the cluster, which only the running node can name.
     pub virtual_ips: Option<VirtualIps>,
-    /// The node and front files are not setup's, so it only looks after keepalived.
+    /// The node and front files are not setup's, so it only looks after keepalived. The node reads this field too.
     pub is_by_hand: bool,
-    /// It creates the cluster, and has not yet given the caller the first administrator.
+    /// It creates the cluster, and has not finished.
     pub is_founding: bool,
     pub is_member: bool,
-    /// Its secrets are those of the cluster, and no longer the random secrets with which the node first starts.
+    /// Its secret is that of the cluster, and not the random secret with which the node first starts.
     pub has_secrets: bool,
     /// The node whose place it takes, until that node's front is removed too.
     pub replaces: Option<Replaced>,
@@ -141,11 +141,11 @@ listen = "{console}"
 
 [join]
 cluster = "{cluster}"
+# With this secret the nodes ask each other about the cluster. It admits no machine: that takes a join token.
 secret_file = "{NODE_SECRET}"
-front_secret_file = "{FRONT_SECRET}"
 founders = ["{own}"]
 discover_file = "{NODE_LIST}"
-# Without its data, this node joins the others or waits. It never creates a second cluster.
+# Without its data, this node waits. It never creates a second cluster.
 cluster_exists = true
 {}"#,
             smtp.concat()
@@ -153,7 +153,7 @@ cluster_exists = true
     }
 
     pub(super) fn front_file(&self, name: &str) -> String {
-        let Self { address, cluster, .. } = self;
+        let address = self.address;
         let own = self.cluster_socket();
         let sockets = self.front_sockets().into_iter();
         let listen: String = sockets.map(|socket| format!("\n[[listen]]\naddress = \"{socket}\"\n")).collect();
@@ -165,12 +165,7 @@ name = "{name}"
 data_dir = "{FRONT_DATA}"
 socket = "/run/posthouse/front.sock"
 dial_from = "{address}"
-
-[join]
-cluster = "{cluster}"
-secret_file = "{FRONT_SECRET}"
-founders = ["{own}"]
-discover_file = "{NODE_LIST}"
+seed_addresses = ["{own}"]
 {listen}"#
         )
     }

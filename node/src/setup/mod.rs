@@ -9,6 +9,7 @@ mod cluster;
 mod earlier;
 mod error;
 mod files;
+mod join_token;
 mod local;
 mod machine;
 pub(crate) mod peers;
@@ -67,6 +68,9 @@ async fn set_up(mut args: SetupArgs, report: &Report) -> Result<()> {
     }
 
     let mut node = steps::start_node(&mut plan, report).await?;
+    if matches!(args.join, Some(Some(_))) {
+        join_token::revoke_logged(&plan.machine.token_id, &mut node, report).await?;
+    }
     steps::start_front(&mut plan, &mut node, report).await?;
     virtual_ip::set_up(&mut plan, &args, &mut node, report).await?;
     if plan.machine.is_by_hand {

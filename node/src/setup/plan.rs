@@ -14,9 +14,9 @@ use super::cluster;
 use super::earlier::{find_earlier, must_fit};
 use super::error::{Obstacle, Result, SetupError};
 use super::files::{
-    self, Author, FRONT_FILE, FRONT_SECRET, KEEPALIVED_DROP_IN, KEEPALIVED_FILE, NODE_FILE, NODE_LIST, NODE_SECRET,
-    PEER_LIST, RECORD,
+    self, Author, FRONT_FILE, KEEPALIVED_DROP_IN, KEEPALIVED_FILE, NODE_FILE, NODE_LIST, NODE_SECRET, PEER_LIST, RECORD,
 };
+use super::join_token;
 use super::local::Process;
 use super::machine::{self, Machine, Replaced};
 use super::system::{self, FRONT_UNIT, KEEPALIVED_UNIT, NODE_UNIT, PEERS_UNIT};
@@ -33,12 +33,15 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) async fn make(args: &mut SetupArgs, report: &Report) -> Result<Self> {
         let earlier = find_earlier(args).await?;
-        if earlier.is_none() && args.may_ask() {
-            ask_questions(args)?;
-        }
-        let token = args.join.as_deref().map(JoinTokenText::decode).transpose();
+        let text = match &args.join {
+            Some(Some(text)) => Some(text.clone()),
+            Some(None) => Some(join_token::read()?),
+            None if earlier.is_none() && args.may_ask() => ask_questions(args)?,
+            None => None,
+        };
+        let token = text.as_deref().map(JoinTokenText::decode).transpose();
         let token = token.map_err(|error| {
-            Obstacle::new("the join token is damaged", error, "copy the whole line, without line breaks")
+            Obstacle::new("the join token is damaged", error, "copy the whole token, without line breaks")
         })?;
         let survey = match &token {
             Some(token) => match cluster::survey(token).await {
@@ -62,7 +65,7 @@ impl Plan {
             let earlier = machine.virtual_ips.as_ref().map(|vips| vips.interface.clone());
             args.interface = earlier.filter(|earlier| *earlier != own.interface && has_interface(earlier));
         }
-        let mut plan = Self { machine, own, token: args.join.clone() };
+        let mut plan = Self { machine, own, token: text };
 
         let mut found = SetupError::default();
         found.note(plan.choose_virtual_ips(args, survey.as_ref()).await);
@@ -221,7 +224,7 @@ impl Plan {
         let mut paths = vec![RECORD, NODE_LIST, PEER_LIST];
         let mut units = vec![NODE_UNIT, FRONT_UNIT, PEERS_UNIT];
         if !self.machine.is_by_hand {
-            paths.extend([NODE_FILE, FRONT_FILE, NODE_SECRET, FRONT_SECRET]);
+            paths.extend([NODE_FILE, FRONT_FILE, NODE_SECRET]);
         }
         if !self.machine.vips().is_empty() {
             paths.extend([KEEPALIVED_FILE, KEEPALIVED_DROP_IN]);

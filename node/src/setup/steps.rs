@@ -5,19 +5,22 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
+use posthouse_admin::is_secret_of_setup;
 use posthouse_core::pki::{Identity, random, sha256_hex};
+use posthouse_front::FrontConfig;
 use posthouse_policy::advice::command;
+use posthouse_policy::state::FRONT_PREFIX;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_proto::words::LocalState;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::args::FRONT_PREFIX;
 use super::checks::firewall_rules;
 use super::cluster;
 use super::error::{Obstacle, Result};
-use super::files::{self, DIRECTORY, FRONT_FILE, FRONT_SECRET, NODE_FILE, NODE_LIST, NODE_SECRET};
+use super::files::{self, DIRECTORY, FRONT_FILE, NODE_FILE, NODE_LIST, NODE_SECRET};
+use super::join_token;
 use super::local::{JOIN_TIMEOUT, Process, options};
 use super::machine::{Machine, front_config, node_config};
 use super::plan::Plan;
@@ -30,7 +33,7 @@ const NEWS_TIMEOUT: Duration = Duration::from_secs(5);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Ends when the node is a member with a quorum, and has the cluster's secrets.
+/// Ends when the node is a member with a quorum, and has the cluster's secret.
 pub(super) async fn start_node(plan: &mut Plan, report: &Report) -> Result<Process> {
     // First, so that the next run knows the files as setup's.
     plan.machine.save()?;
@@ -68,7 +71,7 @@ pub(super) async fn start_node(plan: &mut Plan, report: &Report) -> Result<Proce
     })
     .await?;
     if !machine.has_secrets {
-        fetch_secrets(&identity, &status, report).await?;
+        fetch_secret(&identity, &status).await?;
         machine.has_secrets = true;
         machine.save()?;
     }
@@ -77,13 +80,13 @@ pub(super) async fn start_node(plan: &mut Plan, report: &Report) -> Result<Proce
 
 fn write_missing_files(machine: &mut Machine, report: &Report) -> Result<()> {
     let is_missing = |path: &str| !Path::new(path).exists();
-    if machine.is_member && (is_missing(NODE_SECRET) || is_missing(FRONT_SECRET)) {
+    if machine.is_member && is_missing(NODE_SECRET) {
         machine.has_secrets = false;
         machine.save()?;
     }
-    let secret = || format!("{}\n", sha256_hex(&random::<32>()));
+    let secret = format!("{}\n", sha256_hex(&random::<32>()));
     let mut has_written = false;
-    for (path, text) in [(NODE_SECRET, secret()), (FRONT_SECRET, secret()), (NODE_LIST, String::new())] {
+    for (path, text) in [(NODE_SECRET, secret), (NODE_LIST, String::new())] {
         if is_missing(path) {
             has_written |= files::write(path, &text)?;
         }
@@ -101,7 +104,6 @@ fn write_missing_files(machine: &mut Machine, report: &Report) -> Result<()> {
     Ok(())
 }
 
-/// A member that has lost its data, and has no valid token, replaces itself by `[join]`.
 async fn enter_cluster(plan: &Plan, node: &mut Process, report: &Report) -> Result<()> {
     let machine = &plan.machine;
     if let Some(token) = plan.token.clone()
@@ -116,16 +118,21 @@ async fn enter_cluster(plan: &Plan, node: &mut Process, report: &Report) -> Resu
     } else if machine.is_founding && !machine.is_member {
         let smtp_names =
             machine.smtp_name.iter().cloned().chain(machine.vips().iter().map(ToString::to_string)).collect();
-        node.local
-            .init_cluster(v1::InitClusterRequest { cluster: machine.cluster.clone(), smtp_names, ..Default::default() })
-            .await?;
+        // The last admin is never removed, and a certificate that no person has would count as an admin.
+        let request = v1::InitClusterRequest {
+            cluster: machine.cluster.clone(),
+            smtp_names,
+            without_certificate: true,
+            ..Default::default()
+        };
+        node.local.init_cluster(request).await?;
         report.changed(format!("created cluster {}", machine.cluster));
     }
     Ok(())
 }
 
-async fn fetch_secrets(identity: &Identity, status: &v1::ClusterStatusReply, report: &Report) -> Result<()> {
-    // Older members first: a machine that is joining at the same time still has its random secrets.
+async fn fetch_secret(identity: &Identity, status: &v1::ClusterStatusReply) -> Result<()> {
+    // Older members first: a machine that is joining at the same time still has its random secret.
     let mut others: Vec<_> = status.members.iter().filter(|member| member.id != identity.node_id).collect();
     others.sort_by_key(|member| member.id);
     if others.iter().any(|member| member.id < identity.node_id && member.reachable) {
@@ -134,29 +141,34 @@ async fn fetch_secrets(identity: &Identity, status: &v1::ClusterStatusReply, rep
     if others.is_empty() {
         return Ok(());
     }
-    let Some(secrets) = wait_for(JOIN_TIMEOUT, async || cluster::secrets(identity, &others).await).await? else {
-        report.warn("the other nodes have no [join], so this machine needs a new token after a lost disk");
-        return Ok(());
-    };
-    for (path, lines) in [(NODE_SECRET, secrets.node_secrets), (FRONT_SECRET, secrets.front_secrets)] {
-        if !lines.is_empty() {
-            files::write(path, &(lines.join("\n") + "\n"))?;
-        }
+    if let Some(secrets) = wait_for(JOIN_TIMEOUT, async || cluster::secrets(identity, &others).await).await? {
+        files::write(NODE_SECRET, &(secrets.node_secrets.join("\n") + "\n"))?;
     }
     Ok(())
 }
 
 /// Ends when the front reaches a node, and its lists follow the cluster.
 pub(super) async fn start_front(plan: &mut Plan, node: &mut Process, report: &Report) -> Result<()> {
-    let config = front_config()?.front;
-    match Identity::load(&config.data_dir).map_err(|error| Obstacle::of_file(&config.data_dir, error))? {
-        Some(identity) => front_must_be_member(&identity.name, &config.data_dir, node).await?,
-        None => make_room_for_front(plan, &config.name, node, report).await?,
+    let FrontConfig { front: config, join, .. } = front_config()?;
+    let has_own_secret = join.is_some_and(|join| !is_secret_of_setup(&join.secret_file));
+    let identity = Identity::load(&config.data_dir).map_err(|error| Obstacle::of_file(&config.data_dir, error))?;
+    match &identity {
+        Some(identity) => front_must_be_member(&identity.name, &config.data_dir, has_own_secret, node).await?,
+        None => make_room_for_front(plan, &config.name, has_own_secret, node, report).await?,
     }
     plan.machine.replaces = None;
     plan.machine.save()?;
     system::start(FRONT_UNIT, report).await?;
-    Process::at(config.socket()).wait_until_member().await?;
+    let mut front = Process::at(config.socket());
+    if identity.is_none() && !has_own_secret {
+        let request = v1::JoinClusterRequest { token: join_token::for_front(node).await?, ..Default::default() };
+        let joined = front.local.join_cluster(request).await;
+        // The front may have finished the request of an interrupted run meanwhile.
+        if !Identity::exists(&config.data_dir) {
+            joined?;
+        }
+    }
+    front.wait_until_member().await?;
     system::start(PEERS_UNIT, report).await?;
 
     wait_for(JOIN_TIMEOUT, async || {
@@ -180,51 +192,50 @@ pub(super) async fn start_front(plan: &mut Plan, node: &mut Process, report: &Re
 async fn node_must_not_be_removed(node: &mut Process) -> Result<()> {
     wait_for(LEAVE_TIMEOUT, async || match node.local_status().await {
         Ok(status) if status.state() == LocalState::Removed => {
-            let fix = format!(
-                "to let it join again, on another machine: {}",
-                command!("posthousectl node allow", status.name)
-            );
-            Err(Obstacle::new(
-                format!("node {} was removed", status.name),
-                format!("{}; for more: sudo posthousectl status", status.reason),
-                fix,
-            )
-            .into())
+            Err(Obstacle::new(format!("node {} was removed", status.name), status.reason, status.next_step).into())
         }
         Ok(_) | Err(_) => Ok(()),
     })
     .await
 }
 
-async fn front_must_be_member(name: &str, data_dir: &Path, node: &mut Process) -> Result<()> {
+async fn front_must_be_member(name: &str, data_dir: &Path, has_own_secret: bool, node: &mut Process) -> Result<()> {
     wait_for(NEWS_TIMEOUT, async || {
         if node.fronts().await?.iter().any(|front| front.name == name) {
             return Ok(());
         }
         let empty = command!("sudo find", data_dir.display(), "-mindepth 1 -delete");
-        let allow = command!("sudo posthousectl front allow", name);
-        let fix = format!("to let it join again:\nsudo systemctl stop posthouse-front\n{empty}\n{allow}");
+        let mut fix = format!("to let it join again:\nsudo systemctl stop posthouse-front\n{empty}");
+        if has_own_secret {
+            fix = format!("{fix}\n{}", command!("sudo posthousectl front allow", name));
+        }
         Err(Obstacle::new(format!("{name} was removed"), "the cluster has no front of this name", fix).into())
     })
     .await
 }
 
-/// Removes the front of the replaced machine, and a silent front with this name at another address, as after a restore.
-async fn make_room_for_front(plan: &Plan, name: &str, node: &mut Process, report: &Report) -> Result<()> {
+/// Removes the front of the replaced machine, and a front with this name whose data are lost: at this address, or silent
+/// at another address, as after a restore. A front that has a secret of the administrator replaces itself.
+async fn make_room_for_front(
+    plan: &Plan,
+    name: &str,
+    has_own_secret: bool,
+    node: &mut Process,
+    report: &Report,
+) -> Result<()> {
     let replaced = plan.machine.replaces.as_ref().and_then(|node| node.address);
     let mut must_allow = plan.token.is_some();
     for front in node.fronts().await? {
         let is_at = |address: IpAddr| front.source_addresses.contains(&address.to_string());
-        let has_moved = front.name == name && front.report.is_none() && !is_at(plan.machine.address);
-        if has_moved || replaced.is_some_and(is_at) {
-            node.admin
-                .send(rpc::RemoveFront, &v1::NameRequest { name: front.name.clone(), options: options() })
-                .await?;
-            report.changed(format!("removed the front {} of the lost machine", front.name));
+        let is_lost = if is_at(plan.machine.address) { !has_own_secret } else { front.report.is_none() };
+        if front.name == name && is_lost || replaced.is_some_and(is_at) {
+            let request = v1::NameRequest { name: front.name.clone(), options: options() };
+            node.admin.send(rpc::RemoveFront, &request).await?;
+            report.changed(format!("removed the lost front {}", front.name));
             must_allow = true;
         }
     }
-    if must_allow {
+    if must_allow && has_own_secret {
         node.admin
             .send(rpc::AllowAgain, &v1::AllowAgainRequest { name: name.to_owned(), is_front: true, options: options() })
             .await?;

@@ -39,6 +39,13 @@ pub(super) fn print(line: impl Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
+/// The next line of standard input, without spaces around it. `None` at its end.
+pub(super) fn read_line() -> Option<String> {
+    let mut line = String::new();
+    let length = std::io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut line).ok()?;
+    (length > 0).then(|| line.trim().to_owned())
+}
+
 /// Asks until `parse` accepts the answer. `None` for an empty answer.
 pub(super) fn ask<T, E: Display>(
     question: &str,
@@ -46,11 +53,8 @@ pub(super) fn ask<T, E: Display>(
 ) -> Result<Option<T>> {
     for _ in 0..ANSWERS_MAX {
         eprint!("{question} ");
-        let mut answer = String::new();
-        if !matches!(std::io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut answer), Ok(1..)) {
-            break;
-        }
-        match Some(answer.trim()).filter(|answer| !answer.is_empty()).map(&parse).transpose() {
+        let Some(answer) = read_line() else { break };
+        match Some(answer.as_str()).filter(|answer| !answer.is_empty()).map(&parse).transpose() {
             Ok(value) => return Ok(value),
             Err(cause) => eprintln!("  {cause}"),
         }

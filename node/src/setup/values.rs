@@ -16,24 +16,16 @@ use super::terminal::ask;
 
 const DEFAULT_CLUSTER: &str = "mail";
 
-pub(super) fn ask_questions(args: &mut SetupArgs) -> Result<()> {
+/// Returns the join token, if the answer to the first question is one.
+pub(super) fn ask_questions(args: &mut SetupArgs) -> Result<Option<String>> {
     let is_first = !args.vip.is_empty() || args.smtp_name.is_some() || args.cluster.is_some();
-    if args.join.is_none() && !is_first {
-        let question = "To join a cluster, paste the line that it has printed. On the first machine, press Enter:";
-        let line = ask(question, |line| {
-            let token = line.split_whitespace().find(|word| JoinTokenText::decode(word).is_ok());
-            let replaces = line.split_whitespace().skip_while(|word| *word != "--replaces").nth(1);
-            token
-                .map(|token| (token.to_owned(), replaces.map(str::to_owned)))
-                .ok_or("this line has no whole join token")
-        })?;
-        if let Some((token, replaces)) = line {
-            args.join = Some(token);
-            args.replaces = replaces;
+    if !is_first {
+        let question = "To join a cluster, paste its join token. On the first machine, press Enter:";
+        let token = ask(question, |text| JoinTokenText::decode(text).map(|_| text.to_owned()))?;
+        if token.is_some() {
+            args.join = Some(None);
+            return Ok(token);
         }
-    }
-    if args.join.is_some() {
-        return Ok(());
     }
     if args.vip.is_empty() && !args.no_vip {
         args.vip.extend(ask(
@@ -46,14 +38,14 @@ pub(super) fn ask_questions(args: &mut SetupArgs) -> Result<()> {
         args.smtp_name =
             ask("DNS name that devices will use, such as smtp.corp.example (Enter: none):", args::host_name)?;
     }
-    Ok(())
+    Ok(None)
 }
 
 pub(super) async fn new_machine(args: &SetupArgs, survey: Option<&SurveyReply>) -> Result<Machine> {
     let name = node_name(args)?;
     let Some(survey) = survey else {
         if args.vip.is_empty() && !args.no_vip {
-            let fix = "on the first machine add --vip IP, or --no-vip; on a further machine add --join TOKEN";
+            let fix = "on the first machine add --vip IP, or --no-vip; on a further machine add --join";
             return Err(Obstacle::new(
                 "a flag is missing",
                 "setup asks nothing without a terminal, or with --yes",

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use self::load::Running;
 pub use self::load::{Sent, SteadyLoad};
 pub use self::machine::Machine;
-pub use self::page::{Page, join_line};
+pub use self::page::{Page, join_line, join_token};
 use crate::faults::netns::{INTERFACE, Lab, run};
 use crate::needs::{are_met, skip};
 use crate::servers::bind::Bind;

@@ -5,8 +5,8 @@ use regex::Regex;
 use super::{Machine, Site};
 use crate::repository;
 
-/// What the manual prints in place of the line that the first machine gives.
-const JOIN: &str = "sudo posthouse setup --join TOKEN";
+/// The command that asks for a join token.
+const JOIN: &str = "sudo posthouse setup --join";
 
 /// A page in `docs`.
 pub struct Page {
@@ -71,7 +71,7 @@ impl Site {
         let mut printed = String::new();
         for (places, block) in Page::read(page).steps() {
             for name in machines.iter().filter(|name| places.contains(name)) {
-                let block = if block.contains(JOIN) { &block.replace(JOIN, join_line(&printed)) } else { block };
+                let block = if block.contains(JOIN) { &block.replace(JOIN, &join_line(&printed)) } else { block };
                 printed += &format!("{name}$ {block}{}", self.machine(name).type_in(block));
             }
         }
@@ -92,8 +92,14 @@ impl Machine {
     }
 }
 
-/// The last line for further machines in the output of commands.
+/// The command for a further machine, with the last token in the output of commands as its standard input. Flags may follow.
 #[track_caller]
-pub fn join_line(printed: &str) -> &str {
-    printed.lines().map(str::trim).rfind(|line| line.starts_with("sudo posthouse setup --join ")).expect(printed)
+pub fn join_line(printed: &str) -> String {
+    format!("{JOIN} <<<{}", join_token(printed))
+}
+
+/// The last join token in the output of commands.
+#[track_caller]
+pub fn join_token(printed: &str) -> &str {
+    printed.lines().map(str::trim).rfind(|line| line.starts_with("PHJ1-")).expect(printed)
 }

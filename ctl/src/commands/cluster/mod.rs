@@ -112,7 +112,7 @@ pub(crate) struct CreateArgs {
     /// How many machines may use it
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     uses: u32,
-    /// Print only the command that joins a machine
+    /// For scripts: print only a command that joins one machine, with the token in its arguments
     #[arg(long)]
     print_command: bool,
     #[command(flatten)]
@@ -167,6 +167,7 @@ async fn init(args: InitArgs, console: &Console) -> Result<Exit, Failure> {
         advertise: args.advertise.unwrap_or_default(),
         smtp_names: args.smtp_name,
         postmaster: args.postmaster.unwrap_or_default(),
+        without_certificate: false,
     };
     let mut local = client.local().await?;
     let reply = match tokio::time::timeout(INIT_TIMEOUT, local.init_cluster(request)).await {
@@ -278,6 +279,13 @@ fn members(reply: &ClusterStatusReply) -> Rows {
 }
 
 async fn create_token(args: CreateArgs, console: &Console) -> Result<Exit, Failure> {
+    if args.print_command && args.uses > 1 {
+        return Err(Failure::usage(
+            "--print-command is for one machine",
+            "the command has the token in its arguments, so a log would keep a token that still works",
+            "make a token for each machine",
+        ));
+    }
     let role = match args.role {
         JoinRole::Voter => "voter",
         JoinRole::Learner => "learner",
@@ -304,21 +312,24 @@ async fn create_token(args: CreateArgs, console: &Console) -> Result<Exit, Failu
     }
     deed.extra.insert("role".to_owned(), Value::String(role.to_owned()));
     let who = if args.uses == 1 { format!("one {role}") } else { format!("{} machines ({role})", args.uses) };
+    let places = if matches!(args.role, JoinRole::Front) {
+        format!("On the machine that joins:\n\n  {}", command!("sudo posthousectl front add"))
+    } else {
+        let setup = command!("sudo posthouse setup --join");
+        // As in the service's command, the arguments have only a token that they use up.
+        let for_scripts = if args.uses == 1 { setup.clone().value(&reply.token) } else { setup.clone() };
+        deed.extra.insert("setup_command".to_owned(), Value::String(for_scripts.to_string()));
+        format!(
+            "On a new machine with the packages:\n\n  {setup}\n\n\
+             On a machine that has its node file already:\n\n  {}",
+            command!("sudo posthousectl node add")
+        )
+    };
     deed.more = format!(
-        "for {who}, until {}; shown once. On the machine that joins, as root:\n\n  {}\n",
+        "for {who}, until {}. {places}\n\nThe command asks for this token, which is shown once:\n\n  {}\n",
         short_time(&reply.expires_at),
-        reply.command
+        reply.token
     );
-    if !matches!(args.role, JoinRole::Front) {
-        let setup = command!("sudo posthouse setup --join", reply.token).to_string();
-        deed.more = format!(
-            "for {who}, until {}; shown once. On a new machine with the packages:\n\n  {setup}\n\n\
-             On a machine whose node file you have written yourself:\n\n  {}\n",
-            short_time(&reply.expires_at),
-            reply.command
-        );
-        deed.extra.insert("setup_command".to_owned(), Value::String(setup));
-    }
     deed.instead = args.print_command.then(|| format!("{}\n", reply.command));
     let written = WriteReply { revision: reply.revision, changed: true, ..WriteReply::default() };
     finish(console, &mut client, &args.write, written, deed).await

@@ -114,13 +114,13 @@ pub(crate) struct RotateArgs {
 /// Flags of `front add`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  sudo posthousectl front add --token PHJ1-...
+  sudo posthousectl front add
 
 To get a token, run on a member: posthousectl cluster join-token create --role front")]
 pub(crate) struct AddArgs {
-    /// Join token
+    /// Join token; sudo logs it, and other users see it [default: ask, or read standard input]
     #[arg(long, env = "POSTHOUSECTL_TOKEN", hide_env_values = true)]
-    token: String,
+    token: Option<String>,
 }
 
 /// Flags of `front remove`.
@@ -142,7 +142,7 @@ pub(crate) async fn run(command: FrontCommand, console: &Console) -> Result<Exit
             show(console, &found)
         }
         FrontCommand::Add(args) => {
-            let request = JoinClusterRequest { token: args.token, ..JoinClusterRequest::default() };
+            let request = JoinClusterRequest { token: local::join_token(args.token)?, ..JoinClusterRequest::default() };
             let done = local::join(console, FRONT_SOCKET, "front-add", request).await?;
             if !console.out.format.is_json() {
                 output::note(keepalived::ALL_FILES);

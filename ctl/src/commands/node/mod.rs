@@ -74,17 +74,17 @@ pub(crate) enum NodeCommand {
 /// Flags of `node add`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  sudo posthousectl node add --token PHJ1-...
-  sudo posthousectl node add --token PHJ1-... --replaces n3
+  sudo posthousectl node add
+  sudo posthousectl node add --replaces n3
 
 To get a token, run on a member: posthousectl cluster join-token create
 
 With --replaces, this machine takes the place of a lost node. It may have the same name, and it may be the same machine
 with an emptied disk. A queue on it is kept.")]
 pub(crate) struct AddArgs {
-    /// Join token
+    /// Join token; sudo logs it, and other users see it [default: ask, or read standard input]
     #[arg(long, env = "POSTHOUSECTL_TOKEN", hide_env_values = true)]
-    token: String,
+    token: Option<String>,
     /// Address at which the other members reach this node [default: as in the node file]
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
@@ -114,7 +114,7 @@ pub(crate) struct AcceptLossArgs {
   sudo posthousectl node leave
 
 For a node that was removed, that has lost its Raft data or whose state differs. Its identity and Raft data are set aside
-in its data directory. To join again: sudo posthousectl node add --token TOKEN --replaces NAME")]
+in its data directory. To join again: sudo posthousectl node add --replaces NAME")]
 pub(crate) struct LeaveArgs {
     /// Leave although the cluster needs this node
     #[arg(long)]
@@ -222,6 +222,7 @@ pub(crate) async fn run(command: NodeCommand, console: &Console) -> Result<Exit,
             show(console, &found)
         }
         NodeCommand::Add(AddArgs { token, advertise, replaces }) => {
+            let token = local::join_token(token)?;
             let (advertise, replaces) = (advertise.unwrap_or_default(), replaces.unwrap_or_default());
             local::join(console, NODE_SOCKET, "node-add", JoinClusterRequest { token, advertise, replaces }).await
         }

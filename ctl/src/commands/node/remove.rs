@@ -169,7 +169,7 @@ async fn until_empty(client: &mut Client, name: &str, patience: Duration) -> Res
   posthousectl node remove n3 --force --reason 'its disk is lost'
 
 The node is drained first, and its queue must be empty: with --move-queue another node takes its messages. A removed node
-loses every right at once.")]
+loses every right at once, and so does the context that posthouse setup gave to its machine.")]
 pub(crate) struct RemoveArgs {
     /// Name of the node
     #[arg(value_name = "NODE")]

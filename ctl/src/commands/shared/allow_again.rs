@@ -15,7 +15,7 @@ use crate::mutation::{Deed, WriteFlags, finish};
   posthousectl node allow n4
   posthousectl front allow front4
 
-A machine with [join] in its file then joins by itself; a front needs an empty data directory for that. A name that was
+A machine with your own secret in [join] then joins by itself; a front needs an empty data directory for that. A name that was
 not removed needs no permission, and nothing changes.")]
 pub(crate) struct AllowArgs {
     /// Name that was removed

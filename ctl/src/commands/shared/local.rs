@@ -1,5 +1,6 @@
 //! Calls to the process on this machine, over its socket: its status, joining and leaving a cluster.
 
+use std::io::{self, BufRead, IsTerminal, Read};
 use std::time::Duration;
 
 use posthouse_proto::v1::{
@@ -23,6 +24,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(300);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 /// Time limit of a progress check.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A token has the addresses of all members.
+const TOKEN_BYTES_MAX: u64 = 16 << 10;
 
 /// Prints the status of the process.
 ///
@@ -45,6 +48,27 @@ pub(crate) fn print_status(console: &Console, reply: &LocalStatusReply) -> Resul
         output::text(&text)?;
     }
     Ok(if member { Exit::Done } else { Exit::No })
+}
+
+/// The join token of the flag, of a question, or of the first line of standard input.
+///
+/// # Errors
+/// When there is none.
+pub(crate) fn join_token(given: Option<String>) -> Result<String, Failure> {
+    let read = match given {
+        Some(token) => return Ok(token),
+        None if io::stdin().is_terminal() => rpassword::prompt_password("Join token: "),
+        None => {
+            let mut line = String::new();
+            io::stdin().lock().take(TOKEN_BYTES_MAX).read_line(&mut line).map(|_| line)
+        }
+    };
+    let cause = match read {
+        Ok(line) if !line.trim().is_empty() => return Ok(line.trim().to_owned()),
+        Ok(_) => "the command asks for it, or reads it from standard input".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::usage("the join token is missing", cause, "on a member: posthousectl cluster join-token create"))
 }
 
 /// Joins a cluster with the process behind the local socket, and waits until it has its role. A machine that must join
@@ -131,7 +155,7 @@ pub(crate) async fn leave(console: &Console, default_socket: &str, force: bool) 
             some => format!(", and {some} copies of other nodes' messages"),
         };
         let next = match now.state() {
-            LocalState::Uninitialised => "sudo posthousectl node add --token TOKEN",
+            LocalState::Uninitialised => "sudo posthousectl node add",
             _ => "nothing: it has joined again by itself",
         };
         output::text(&format!(

@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::join::{Pass, admit};
 use super::join_tokens;
+use super::setup_secrets::is_secret_of_setup;
 use crate::context::{Context, ContextSlot};
 use crate::problem::reject;
 
@@ -82,6 +83,23 @@ impl FormationService {
         read.map_err(|_| format!("the node cannot use its join.{key}; see posthouse check-config there"))
     }
 
+    /// Refuses to admit a machine that has proved a secret of setup.
+    async fn must_admit(&self, kind: MachineKind) -> Result<(), Status> {
+        let file = self.join.as_ref().and_then(|join| match kind {
+            MachineKind::Node => Some(join.secret_file.clone()),
+            MachineKind::Front => join.front_secret_file.clone(),
+        });
+        if run_blocking(move || file.is_some_and(|file| is_secret_of_setup(&file))).await {
+            let fix = match kind {
+                MachineKind::Node => "on a member: posthousectl cluster join-token create",
+                MachineKind::Front => "on a machine whose node is a member: sudo posthouse setup",
+            };
+            let cause = format!("a secret of posthouse setup admits no machine; {fix}");
+            return Err(reject("PH-JOIN-010", "the secret is not accepted", cause));
+        }
+        Ok(())
+    }
+
     /// Checks the caller's proof, and returns ours.
     async fn prove(&self, request: &Request<v1::AskRequest>) -> Result<Vec<u8>, String> {
         let binding = peer(request).binding.ok_or("a proof needs TLS 1.3")?;
@@ -132,6 +150,7 @@ impl Formation for FormationService {
                     _ => None,
                 };
                 if let (Some(kind), Some(join)) = (kind, join) {
+                    self.must_admit(kind).await?;
                     reply.joined = Some(admit(context, join, Pass::Secret(kind), &from).await?);
                 }
                 "member"

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use posthouse_policy::advice::{Warning, WarningKind, command};
-use posthouse_policy::state::{Change, FrontSigningKey, MemberState, SecretName, StateView};
+use posthouse_policy::state::{Change, FrontSigningKey, MachineKind, MemberState, SecretName, StateView};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
 use posthouse_proto::words::NodeState;
@@ -12,6 +12,7 @@ use posthouse_runtime::clock::rfc3339;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::departure;
 use crate::context::Context;
 use crate::context::front_reports::FrontReports;
 use crate::peers::await_revision;
@@ -73,6 +74,15 @@ pub(crate) fn address_warnings(addresses: &[v1::VirtualAddress]) -> Vec<Warning>
         }
     };
     addresses.iter().filter_map(warning).collect()
+}
+
+pub(crate) async fn remove(
+    context: &Context,
+    actor: &Actor,
+    request: v1::NameRequest,
+) -> Result<v1::WriteReply, Status> {
+    let notices = departure::admitting_secrets(context, MachineKind::Front, &request.name).await;
+    departure::remove(context, actor, request.options, Change::RemoveFront { name: request.name }, notices).await
 }
 
 /// Drains or resumes a front.

@@ -14,6 +14,7 @@ use posthouse_runtime::clock::now_ms;
 use time::OffsetDateTime;
 use tonic::{Request, Response, Status};
 
+use super::departure;
 use crate::context::{Context, ContextSlot};
 use crate::convert::machine_name;
 use crate::problem::{internal, not_committed, refused, reject};
@@ -113,9 +114,11 @@ async fn propose(context: &Context, name: &str, from: &str, pass: &Pass, change:
     {
         return Err(refused(refusal));
     }
+    let notices = departure::end_contexts(context, &command, false).await?;
     let committed = context.raft.propose(command).await.map_err(|error| not_committed(&error))?;
     match committed.outcome {
-        Outcome::Applied { assigned, warnings, .. } => {
+        Outcome::Applied { assigned, mut warnings, .. } => {
+            warnings.extend(notices.iter().map(ToString::to_string));
             for warning in &warnings {
                 tracing::warn!(name, from, warning, "joined, but");
             }
@@ -150,7 +153,11 @@ async fn add_member(
     // Without a valid token nothing is asked; the replicated state refuses the request.
     let is_valid =
         matches!(pass, Pass::Secret(_)) || token.is_some_and(|found| found.value.secret_sha256 == secret_sha256);
+    let mut secrets = Vec::new();
     if let Some(name) = replaces.as_ref().filter(|_| is_valid) {
+        if matches!(pass, Pass::Token(_)) {
+            secrets = departure::admitting_secrets(context, MachineKind::Node, name).await;
+        }
         super::members::check_replaced(context, name).await?;
     }
     let services = request
@@ -175,7 +182,8 @@ async fn add_member(
         replaces,
         public_key: known_key(context, &certificate_pem),
     };
-    let Admitted { revision, assigned, warnings } = propose(context, &request.name, from, pass, change).await?;
+    let Admitted { revision, assigned, mut warnings } = propose(context, &request.name, from, pass, change).await?;
+    warnings.extend(secrets.iter().map(ToString::to_string));
     let node_id = assigned.ok_or_else(|| internal("no node id was given out", "the state answered none"))?;
     let view = context.view();
     let role = view.state.members.get(&node_id).map_or("voter", |found| match found.value.role {

@@ -57,9 +57,11 @@ pub(crate) async fn create_join_token(
     let endpoints = view.state.members.values().map(|found| found.value.rpc_address.clone()).collect();
     let token = JoinTokenText { id: id.clone(), secret, ca_sha256, endpoints, role: role.as_str().to_owned() }.encode();
     let noun = if role == JoinRole::Front { "front" } else { "node" };
+    // Arguments end up in logs, so the command has the token only if it uses the token up.
+    let argument = if request.uses <= 1 { Some(&token) } else { None };
     Ok(v1::CreateJoinTokenReply {
         id,
-        command: command!("posthousectl", noun, "add --token", token).to_string(),
+        command: command!("posthousectl", noun, "add").option("--token", argument).to_string(),
         token,
         expires_at: rfc3339(expires_at_ms),
         revision: written.revision,

@@ -11,6 +11,7 @@ use posthouse_proto::v1;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::departure;
 use super::obstacles::Findings;
 use super::safety::inquire;
 use crate::context::Context;
@@ -73,6 +74,8 @@ pub(crate) async fn remove(
 ) -> Result<v1::WriteReply, Status> {
     let v1::RemoveNodeRequest { node, force, options, when_empty } = request;
     let member = find(context, &node)?;
+    // Before the checks of its disk, after which nothing may wait.
+    let notices = departure::admitting_secrets(context, MachineKind::Node, &node).await;
     let others = others(context, member.id).await;
     let answer = member_status(context, &member).await;
     if !others.have_quorum() {
@@ -104,7 +107,8 @@ pub(crate) async fn remove(
             settle(context, &member, will_empty).await?
         }
     };
-    let written = write(context, actor, options, Change::RemoveMember { name: node.clone() }, vec![]).await?;
+    let written =
+        departure::remove(context, actor, options, Change::RemoveMember { name: node.clone() }, notices).await?;
     if let Some(at_ms) = complete_to_ms.filter(|_| !force && !written.dry_run && member.state == MemberState::Draining)
     {
         context.journal.note_removal(node, at_ms).await;

@@ -4,6 +4,7 @@
 pub(super) mod administrators;
 pub(super) mod authority;
 pub(super) mod backup;
+pub(super) mod departure;
 pub(super) mod derived_access;
 mod device_access;
 pub(super) mod drain;
@@ -18,4 +19,5 @@ pub(super) mod members;
 pub(super) mod new_machine;
 pub(super) mod obstacles;
 pub(super) mod safety;
+pub(super) mod setup_secrets;
 pub(super) mod upgrade;

@@ -1,8 +1,7 @@
 //! The NewMachine service, for `posthouse setup`: describes the cluster before a machine joins, and gives the machine the
-//! secrets of `[join]` when it is a member. It changes nothing.
+//! secret of setup when it is a member. It changes nothing, and never sends a secret that admits machines.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -18,6 +17,7 @@ use posthouse_runtime::shared_secret::Secret;
 use posthouse_runtime::shutdown::run_blocking;
 use tonic::{Request, Response, Status};
 
+use super::setup_secrets::is_secret_of_setup;
 use crate::context::ContextSlot;
 use crate::peers::member_status;
 use crate::problem::{internal, reject};
@@ -84,12 +84,9 @@ impl NewMachine for NewMachineService {
         if !context.raft.status().has_quorum_recently {
             return Err(Status::unavailable("the node has no quorum"));
         }
-        let Some(join) = &self.join else { return Ok(Response::new(v1::JoinSecretsReply::default())) };
-
-        let node_secrets = read(Some(join.secret_file.clone())).await?;
-        let front_secrets = read(join.front_secret_file.clone()).await?;
-        tracing::info!(node = %caller.identity, "sent the secrets of [join] to a member");
-        Ok(Response::new(v1::JoinSecretsReply { node_secrets, front_secrets }))
+        let Some(join) = self.join.clone() else { return Ok(Response::new(v1::JoinSecretsReply::default())) };
+        let reply = run_blocking(move || secrets(&join)).await;
+        reply.map(Response::new).map_err(|cause| internal("a secret of [join] cannot be used", cause))
     }
 }
 
@@ -117,9 +114,13 @@ async fn closed_ports(request: &v1::SurveyRequest) -> Vec<u32> {
     join_all(tries).await.into_iter().flatten().collect()
 }
 
-async fn read(file: Option<PathBuf>) -> Result<Vec<String>, Status> {
-    let Some(file) = file else { return Ok(Vec::new()) };
-    let secrets = run_blocking(move || Secret::read(&file)).await;
-    let secrets = secrets.map_err(|cause| internal("a secret of [join] cannot be used", cause))?;
-    Ok(secrets.iter().map(|secret| secret.expose().to_owned()).collect())
+fn secrets(join: &JoinSection) -> Result<v1::JoinSecretsReply, String> {
+    let is_of_setup = is_secret_of_setup(&join.secret_file);
+    let secrets = if is_of_setup { Secret::read(&join.secret_file)? } else { Vec::new() };
+    Ok(v1::JoinSecretsReply {
+        node_secrets: secrets.iter().map(|secret| secret.expose().to_owned()).collect(),
+        front_secrets: Vec::new(),
+        admits_nodes: Some(!is_of_setup),
+        admits_fronts: Some(join.front_secret_file.as_deref().is_some_and(|file| !is_secret_of_setup(file))),
+    })
 }

@@ -101,7 +101,7 @@ calls! { |context, actor, head, request|
     ListFronts: View => Ok(v1::ListFrontsReply { fronts: fronts::list(&context.view(), &context.fronts) }),
     SetFrontState: Task::Drain => fronts::set_state(context, actor, request).await,
     RotateFrontKey: Administer => fronts::rotate_key(context, actor, request).await,
-    RemoveFront: Administer => write_by_name(context, actor, request, |name| Change::RemoveFront { name }).await,
+    RemoveFront: Administer => fronts::remove(context, actor, request).await,
 
     // Administrators.
     ListAdministrators: View => Ok(administrators::list(context)),

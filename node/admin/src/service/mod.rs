@@ -63,7 +63,7 @@ impl AdminService {
                     Exit::Other,
                     code::NO_CLUSTER,
                     what,
-                    format!("it joins by itself, and waits: {reason}"),
+                    format!("it waits to join: {reason}"),
                     "repeat the command when posthousectl status shows the cluster",
                 )),
                 None => reject(code::NO_CLUSTER, what, "it has neither created nor joined one"),

@@ -62,7 +62,7 @@ pub(crate) fn warning(members: &[v1::Member]) -> Option<Warning> {
             format!("repeat changes that are missing, then run on {first}"),
             command!("sudo posthousectl node leave"),
         )
-        .remedy("and", command!("sudo posthousectl node add --token TOKEN --replaces", first));
+        .remedy("and", command!("sudo posthousectl node add --replaces", first));
     Some(warning)
 }
 

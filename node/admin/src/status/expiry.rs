@@ -204,7 +204,7 @@ impl Ending {
                 "the other members refuse it",
                 vec![
                     run(command!("sudo posthousectl node leave")),
-                    Remedy::run("then", command!("sudo posthousectl node add --token TOKEN --replaces", name)),
+                    Remedy::run("then", command!("sudo posthousectl node add --replaces", name)),
                 ],
             ),
             Kind::Front => (

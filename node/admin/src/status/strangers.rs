@@ -32,7 +32,7 @@ pub(crate) fn explain(warning: Warning, name: &str, stranger: Option<&Stranger>,
 fn with_replacement(warning: Warning, name: &str) -> Warning {
     warning
         .remedy("if its machine is lost for good", command!("posthousectl cluster join-token create"))
-        .remedy("then, on a new machine", command!("sudo posthouse setup --join TOKEN --replaces", name))
+        .remedy("then, on a new machine", command!("sudo posthouse setup --join --replaces", name))
 }
 
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {

@@ -172,7 +172,7 @@ pub(crate) struct Member {
 
 impl Member {
     /// A client of this user on the local socket.
-    fn on_socket(&self, uid: u32) -> AdminClient {
+    pub(super) fn on_socket(&self, uid: u32) -> AdminClient {
         let identity = PeerIdentity::Local { uid };
         let mut head = Request::new(());
         head.extensions_mut().insert(PeerInfo { identity, from: "unix".to_owned(), key: String::new(), binding: None });

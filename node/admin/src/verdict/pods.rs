@@ -42,7 +42,7 @@ mod tests {
             .about("node", "posthouse-0")
             .remedy("on posthouse-0", command!("sudo systemctl start posthouse-node"))
             .remedy("", command!("posthousectl cluster join-token create"))
-            .remedy("", command!("sudo posthouse setup --join TOKEN --replaces posthouse-0"))
+            .remedy("", command!("sudo posthouse setup --join --replaces posthouse-0"))
             .remedy("", command!("posthousectl status"));
         reword(&mut warning);
         let expected = "to see why the pod does not run: kubectl describe pod posthouse-0; posthousectl status";

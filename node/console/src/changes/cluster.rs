@@ -86,10 +86,10 @@ pub(super) async fn add_machine(visit: &Visit) -> Result<Plan, Failure> {
     }
 
     let checks = html! {
-        (check(Tone::Good, "You get one line to run on the new machine. The nodes stay as they are until then."))
-        (check(Tone::Warning, "A machine that runs the line gets all keys and rights of the cluster. Making the line causes an alert."))
+        (check(Tone::Good, "You get a command and a token for the new machine. The nodes stay as they are until then."))
+        (check(Tone::Warning, "A machine with the token gets all keys and rights of the cluster. Making the token causes an alert."))
         @if let Some(name) = &replaced {
-            (check(Tone::Warning, &format!("That removes {name} for good. Messages without a copy on another node stay on its disk. If {name} can run again, start it instead.")))
+            (check(Tone::Warning, &format!("That removes {name} for good, and ends the context that setup gave it, such as admin@{name}. Messages without a copy on another node stay on its disk. If {name} can run again, start it instead.")))
         }
     };
     let title = replaced.as_ref().map_or_else(|| "Add a machine".to_owned(), |name| format!("Replace {name}"));
@@ -106,7 +106,7 @@ pub(super) async fn add_machine(visit: &Visit) -> Result<Plan, Failure> {
         }),
         "/nodes",
     );
-    let undo = Undo::Impossible("The line works once, within an hour.");
+    let undo = Undo::Impossible("The token works once, within an hour.");
     Ok(Plan { checks, undo, sequel: Sequel::Join(replaced), ..plan })
 }
 

@@ -67,10 +67,11 @@ pub(crate) async fn drained(visit: &Visit, name: &str) -> Markup {
 
 /// For the result of "Add a machine" and "Replace".
 pub(crate) fn join_line(token: &str, replaced: Option<&str>) -> Markup {
-    let line = command!("sudo posthouse setup --join", token).option("--replaces", replaced);
+    let line = command!("sudo posthouse setup --join").option("--replaces", replaced);
     html! {
         (script("Install the packages on the new machine, then run", &line.to_string()))
-        p { "The line works once, within an hour. It is not shown again." }
+        (script("It asks for this token", token))
+        p { "The token works once, within an hour. It is not shown again." }
         p.muted.small { "In a shell, this command makes such a token:" }
     }
 }

@@ -77,7 +77,7 @@ type Button<'a> = (&'a str, &'a str, Vec<(&'a str, &'a str)>);
 
 fn button(remedy: &v1::Remedy) -> Option<Button<'_>> {
     let words: Vec<&str> = remedy.arguments.iter().map(String::as_str).collect();
-    if let ["sudo", "posthouse", "setup", "--join", _, "--replaces", name] = words[..] {
+    if let ["sudo", "posthouse", "setup", "--join", "--replaces", name] = words[..] {
         return Some(("Replace", "/change/add-machine", vec![("replaces", name)]));
     }
     let ["posthousectl", noun, verb, ref rest @ ..] = words[..] else { return None };
@@ -150,7 +150,7 @@ mod tests {
             ("posthousectl node resume n2", Some("/change/node?verb=resume&name=n2")),
             ("posthousectl node drain n2 --force", None),
             ("posthousectl route set m365 --oauth-secret-file FILE", Some("/change/route-secret?name=m365")),
-            ("sudo posthouse setup --join TOKEN --replaces n3", Some("/change/add-machine?replaces=n3")),
+            ("sudo posthouse setup --join --replaces n3", Some("/change/add-machine?replaces=n3")),
             ("sudo posthousectl queue list", None),
         ] {
             let remedy = v1::Remedy { arguments: line.split(' ').map(str::to_owned).collect(), ..Default::default() };

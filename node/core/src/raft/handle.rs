@@ -643,7 +643,7 @@ impl RaftHandle {
         } else {
             tracing::error!(
                 "this node was removed from the cluster: it accepts and delivers nothing. To join again, with its queue: \
-                 posthousectl node leave, then posthousectl node add --token TOKEN"
+                 posthousectl node leave, then posthousectl node add"
             );
         }
         self.set_flag(REMOVED, true).await;

@@ -12,6 +12,7 @@ use super::changes::connectors::{
     add_allowlist_entries, check_certificate_name, delete_connector, put_connector, refuse_addresses_that_relay,
     remove_allowlist_entries, warn_of_lost_postmasters, warn_of_missing_certificates,
 };
+use super::changes::machine_contexts;
 use super::changes::members::{
     add_front, add_member, put_identity_key, remove_member, set_member, set_member_state, update_member,
 };
@@ -70,13 +71,14 @@ pub(super) fn each_once(mut keys: Vec<ObjectKey>) -> Vec<ObjectKey> {
 /// A refusal is an [`Outcome`], not an error, and leaves the state unchanged.
 pub fn apply(state: &mut ClusterState, command: &Command, revision: u64) -> Applied {
     let before = state.clone();
-    let done = match Change::run(state, command, revision) {
+    let mut done = match Change::run(state, command, revision) {
         Ok(done) => done,
         Err(refused) => {
             *state = before;
             return Applied { outcome: Outcome::Refused(refused), touched: Vec::new() };
         }
     };
+    machine_contexts::end(state, &before, command, revision, &mut done);
     let Done { mut touched, mut warnings, gains, assigned, what } = done;
     if touched.is_empty() {
         let outcome = Outcome::applied(false, warnings, gains, assigned);

@@ -28,6 +28,8 @@ pub enum AuditEvent {
     SetPassword { user: String },
     /// `credential create --from-file`.
     CreatedCredentials { count: usize, first: String },
+    /// A change of an administrator, such as a new certificate.
+    ChangedUser { name: String, role: String },
     /// `node remove`.
     RemovedNode { name: String, id: u64 },
     /// The label with which a drained node moves its queue was set or removed.
@@ -84,7 +86,12 @@ impl AuditEvent {
         {
             return Some(Self::CreatedCredentials { count, first: rest.strip_suffix(" first")?.to_owned() });
         }
+        if let Some(rest) = text.strip_prefix("changed user ") {
+            let (name, role) = rest.split_once(')')?.0.split_once(" (")?;
+            return Some(Self::ChangedUser { name: name.to_owned(), role: role.to_owned() });
+        }
         if let Some(rest) = text.strip_prefix("removed node ") {
+            let rest = rest.split_once("; ended the context of ").map_or(rest, |(node, _)| node);
             let (name, id) = rest.strip_suffix(')')?.rsplit_once(" (")?;
             return Some(Self::RemovedNode { name: name.to_owned(), id: id.parse().ok()? });
         }
@@ -144,6 +151,7 @@ impl fmt::Display for AuditEvent {
             Self::Invited { user } => write!(f, "invited user {user}"),
             Self::SetPassword { user } => write!(f, "set the password of user {user}"),
             Self::CreatedCredentials { count, first } => write!(f, "created {count} credentials, {first} first"),
+            Self::ChangedUser { name, role } => write!(f, "changed user {name} ({role})"),
             Self::RemovedNode { name, id } => write!(f, "removed node {name} ({id})"),
             Self::QueueRule { is_made, id, rule } => {
                 write!(f, "{} queue rule {id}: {rule}", if *is_made { "made" } else { "ended" })
@@ -241,6 +249,10 @@ mod tests {
             ("created 3 credentials, erp first", AuditEvent::CreatedCredentials { count: 3, first: "erp".to_owned() }),
             ("set the password of user anna", AuditEvent::SetPassword { user: "anna".to_owned() }),
             ("removed node n2 (2)", AuditEvent::RemovedNode { name: "n2".to_owned(), id: 2 }),
+            (
+                "changed user anna (operator)",
+                AuditEvent::ChangedUser { name: "anna".to_owned(), role: "operator".to_owned() },
+            ),
             ("made queue rule 36: hold letters from a@b.example", rule(true, "hold letters from a@b.example")),
             ("ended queue rule 36: hold every letter", rule(false, "hold every letter")),
         ] {
@@ -257,7 +269,7 @@ mod tests {
             "removed 10.0.0.1 from connector erp",
             "created join token 434312f1ce0e for a voter",
             "changed the DKIM keys of corp.example: ph20261226 signs",
-            "changed user anna (operator)",
+            "added user anna (operator)",
         ] {
             assert_eq!(AuditEvent::parse(text), None, "{text}");
         }

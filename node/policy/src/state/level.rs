@@ -71,6 +71,8 @@ pub enum Feature {
     Withdrawals,
     /// Every node reads quotes and short numbers in a search as phrases. A node of 0.5.0 looks for each word alone.
     SearchPhrases,
+    /// The removal or replacement of a machine ends its context in the same change.
+    MachineContexts,
 }
 
 impl Feature {
@@ -96,7 +98,7 @@ impl Feature {
             | Self::WithdrawnRoles
             | Self::NotedDisabling => 4,
             Self::Lineages | Self::LossSearch | Self::KeptLabels | Self::SearchRecords => 5,
-            Self::Withdrawals | Self::SearchPhrases => 6,
+            Self::Withdrawals | Self::SearchPhrases | Self::MachineContexts => 6,
         }
     }
 

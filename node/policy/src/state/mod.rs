@@ -40,6 +40,7 @@ pub use changes::connectors::{ALLOWLIST_ENTRIES_MAX, CONNECTORS_MAX};
 pub use changes::derived_access::{AccessKind, DerivedAccess};
 pub use changes::dkim::{DkimDomain, DkimKey};
 pub use changes::losses::{Disk, Loss, Losses};
+pub use changes::machine_contexts::{ContextsEnd, FIRST_ADMINISTRATOR, FRONT_PREFIX, SETUP_REASON};
 pub use changes::many_connectors::{CONNECTORS_OF_CHANGE_MAX, ChangePart};
 pub use changes::members::VOTERS_MAX;
 pub use changes::missing::{LossSearch, Missing};

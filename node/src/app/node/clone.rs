@@ -23,8 +23,7 @@ impl Node {
         let reason = format!("another machine runs as {name} at {address}; this one accepts and delivers nothing");
         let next_step = format!(
             "switch this machine off. To move {name} here, stop it at {address}, and restart it here. To make this machine \
-             another node: sudo posthousectl node leave, change node.name, restart, and sudo posthousectl node add --token \
-             TOKEN"
+             another node: sudo posthousectl node leave, change node.name, restart, and sudo posthousectl node add"
         );
         tracing::error!(reason, fix = next_step, "this node is a clone");
         let (dialer, node_id, node_name) = (Dialer::new(&identity)?, identity.node_id, name.clone());

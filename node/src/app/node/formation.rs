@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use posthouse_admin::{Phase, failure};
+use posthouse_admin::{Phase, failure, is_secret_of_setup};
 use posthouse_core::pki::Identity;
 use posthouse_core::raft::Removal;
 use posthouse_core::records::journal::MemberStart;
@@ -98,10 +98,12 @@ impl Node {
             let fix = "to join under the name in its file: sudo posthousectl node leave";
             return Err(Setback::Waits(format!("this node was {former} in the cluster; {fix}")));
         }
+        let secret_file = join.secret_file.clone();
         let own = Own {
             name: &self.config.node.name,
             process: self.formation.process(),
             cluster_exists: join.cluster_exists,
+            needs_token: run_blocking(move || is_secret_of_setup(&secret_file)).await,
         };
         let asker = Asker::new(join, MachineKind::Node, own.name).await.map_err(Setback::Waits)?;
         let asked = survey(&asker, join).await;

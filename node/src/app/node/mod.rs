@@ -218,7 +218,7 @@ async fn run_once(
         None => tracing::warn!(
             node = %node.config.node.name,
             first_node = "posthousectl cluster init",
-            any_other = "posthousectl node add --token TOKEN",
+            any_other = "posthousectl node add",
             socket = %socket.display(),
             "this node belongs to no cluster yet"
         ),
@@ -367,7 +367,7 @@ impl Node {
                 "this node is \"{}\" since it joined; node.name = \"{name}\" is not used. To rename it: posthousectl node \
                  leave, then {}",
                 identity.name,
-                command!("posthousectl node add --token TOKEN --replaces", identity.name)
+                command!("posthousectl node add --replaces", identity.name)
             );
         }
         let dir = self.config.node.data_dir.clone();
@@ -394,7 +394,7 @@ impl Node {
 
 /// The command with which a machine joins again as a new member.
 fn join_again(name: &str) -> String {
-    command!("sudo posthousectl node add --token TOKEN --replaces", name).to_string()
+    command!("sudo posthousectl node add --replaces", name).to_string()
 }
 
 #[tonic::async_trait]
@@ -418,7 +418,7 @@ impl Lifecycle for Node {
             ),
             (Some(_), _) if is_removed => (
                 LocalState::Removed,
-                "sudo posthousectl node leave, then sudo posthousectl node add --token TOKEN".to_owned(),
+                "sudo posthousectl node leave, then sudo posthousectl node add".to_owned(),
                 "the cluster has removed this node; it accepts and delivers nothing, and keeps its queue",
             ),
             (Some(_), _) => (LocalState::Member, "posthousectl cluster status".to_owned(), ""),
@@ -430,7 +430,7 @@ impl Lifecycle for Node {
             ),
             (None, None) => (
                 LocalState::Uninitialised,
-                "first node: posthousectl cluster init; any other: posthousectl node add --token TOKEN (a token comes from \
+                "first node: posthousectl cluster init; any other: posthousectl node add (a token comes from \
                  posthousectl cluster join-token create on a member)"
                     .to_owned(),
                 "",
@@ -438,7 +438,7 @@ impl Lifecycle for Node {
         };
         let waits = self.facts.lock().unwrap_or_else(PoisonError::into_inner).waits_to_join.clone();
         let next_step = match waits.filter(|_| state != LocalState::Member) {
-            Some(reason) => format!("it joins by itself, and waits: {reason}"),
+            Some(reason) => format!("it waits to join: {reason}"),
             None => next_step,
         };
         let cluster =

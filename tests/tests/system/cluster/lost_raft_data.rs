@@ -73,7 +73,7 @@ fn check(cluster: &mut TestCluster, user: &str, lose: impl FnOnce(&Path)) {
     let status =
         until(SOON, "n2 is refused", || own.try_json(&["status"]).filter(|status| status["state"] == "refused"));
     let advice = status["next_step"].as_str().unwrap();
-    assert_eq!(advice, "sudo posthousectl node add --token TOKEN --replaces n2", "{status}");
+    assert_eq!(advice, "sudo posthousectl node add --replaces n2", "{status}");
     assert!(status["reason"].as_str().is_some_and(|reason| !reason.is_empty()), "{status}");
     assert!(cluster.procs[1].as_ref().unwrap().log_text().contains(advice), "the log has the command, too");
     let (code, page) = cluster.node_page(1, "/readyz");

@@ -34,7 +34,7 @@ fn a_replaced_disk_stops_without_any_former_peer() {
     let status =
         until(LEARNS_WITHIN, "n1 learns it", || own.try_json(&["status"]).filter(|one| one["state"] == "removed"));
     assert!(status["reason"].as_str().unwrap().contains("it was replaced while this disk was away"), "{status}");
-    assert!(status["next_step"].as_str().unwrap().ends_with("node add --token TOKEN --replaces n1"), "{status}");
+    assert!(status["next_step"].as_str().unwrap().ends_with("node add --replaces n1"), "{status}");
     let (code, page) = cluster.node_page(0, "/readyz");
     assert!(code == 503 && page.contains("it was replaced"), "{code}: {page}");
     let outcome = Device::new("127.0.31.7", cluster.nodes[0].smtp).send("late", "x@partner.example");

@@ -147,7 +147,7 @@ fn the_first_step_makes_the_administrator(site: &mut Site) {
 fn the_line_for_a_machine_works_once_within_an_hour(site: &Site) {
     site.admin.get("/nodes").has(200, &["Add a machine"]);
     let result = site.admin.post("/change/add-machine", &[("step", "apply")]);
-    assert!(!result.has(200, &["sudo posthouse setup --join PHJ1-"]).body.contains("--replaces"));
+    assert!(!result.has(200, &["sudo posthouse setup --join\n", "\nPHJ1-"]).body.contains("--replaces"));
     let token = site.ctl.json(&["cluster", "join-token", "list"])["tokens"][0].take();
     assert!(token["role"] == "voter" && token["uses_left"] == 1 && token["created_by"] == "anna", "{token}");
     let end: jiff::Timestamp = token["expires_at"].as_str().unwrap().parse().unwrap();

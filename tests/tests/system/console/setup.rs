@@ -272,7 +272,8 @@ fn a_dead_node_is_replaced_by_the_line(site: &mut Site) {
     replace(&site.operator, "apply").has(403, &[]);
     assert!(!replace(&site.admin, "review").has(200, &["removes n3 for good"]).body.contains("PHJ1"));
     let result = replace(&site.admin, "apply");
-    let rest = result.has(200, &[" --replaces n3"]).all("data-copy=\"sudo posthouse setup --join ([^\"]*)").remove(0);
+    let token =
+        result.has(200, &["sudo posthouse setup --join --replaces n3"]).all("data-copy=\"(PHJ1-[^\"]*)").remove(0);
     assert_eq!(site.chat.alerts("join_token_created", "notice").len(), 1);
 
     let dir = site.cluster.nodes[2].dir.clone();
@@ -280,7 +281,7 @@ fn a_dead_node_is_replaced_by_the_line(site: &mut Site) {
     std::fs::remove_file(dir.join("node.sock")).unwrap();
     site.cluster.restart_node(2);
     until(START, "its socket", || dir.join("node.sock").exists().then_some(()));
-    site.cluster.own_ctl(2).says(&format!("node add --token {rest}"), 0, &[]);
+    site.cluster.own_ctl(2).says(&format!("node add --token {token} --replaces n3"), 0, &[]);
     site.cluster.wait_healthy();
 }
 

@@ -95,7 +95,7 @@ fn a_dead_machine_is_replaced(cluster: &mut TestCluster) {
     fs::remove_file(dir.join("node.sock")).unwrap();
     cluster.restart_node(2);
     until(START, "its socket", || dir.join("node.sock").exists().then_some(()));
-    let line = fs::read_to_string(line).unwrap().replace("sudo posthouse setup --join", "node add --token");
+    let line = fs::read_to_string(line).unwrap().replace("sudo posthouse setup --join", "node add");
     cluster.own_ctl(2).says(&line, 0, &[]);
     run(cluster, SCRIPT, &["replaced", &cluster.nodes[2].smtp.to_string()]);
 

@@ -38,11 +38,11 @@ fn it_grows_by_setup(site: &mut Site) {
 
     let printed = site.machine("n1").run("sudo posthousectl cluster join-token create");
     site.add_machine("n4", "10.20.0.14").run(INSTALL);
-    refuses(site.machine("n4"), join_line(&printed), &["cannot connect to 10.20.0.11:7180"]);
+    refuses(site.machine("n4"), &join_line(&printed), &["cannot connect to 10.20.0.11:7180"]);
     for name in ["n1", "n2", "n3"] {
         site.machine(name).run("sudo nft add rule inet filter input ip saddr 10.20.0.14 accept");
     }
-    site.machine("n4").run(join_line(&printed));
+    site.machine("n4").run(&join_line(&printed));
     assert_eq!(site.holders(), [holder]);
     site.relays("third");
 }

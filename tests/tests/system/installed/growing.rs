@@ -21,10 +21,10 @@ fn machines_join_and_are_replaced_under_load() {
     let load = site.start_load(3);
     for (name, address) in [("n2", "10.20.0.12"), ("n3", "10.20.0.13")] {
         site.add_machine(name, address).run(INSTALL);
-        println!("{}", site.machine(name).run(join_line(&printed)));
+        println!("{}", site.machine(name).run(&join_line(&printed)));
     }
     site.add_machine("n4", "10.20.0.14").run(INSTALL);
-    refuses(site.machine("n4"), join_line(&printed), &["used up"]);
+    refuses(site.machine("n4"), &join_line(&printed), &["used up"]);
     a_front_that_does_not_list_it(&site);
     let sent = report("one machine has grown to four", &site, load.finish(&site));
     // It pauses once, when keepalived changes to unicast.
@@ -60,7 +60,7 @@ fn report(what: &str, site: &Site, sent: Sent) -> Sent {
 }
 
 fn new_line(site: &Site) -> String {
-    join_line(&site.machine("n2").until("posthousectl cluster join-token create")).to_owned()
+    join_line(&site.machine("n2").until("posthousectl cluster join-token create"))
 }
 
 fn a_front_that_does_not_list_it(site: &Site) {
@@ -115,12 +115,14 @@ fn each_holds_the_virtual_ip(site: &Site) {
     }
 }
 
-/// The node replaces itself with the secrets and addresses that it got from the cluster.
+/// The node finds the cluster with the secret and the addresses that it got from it, and names the command.
 fn a_lost_disk(site: &Site) {
     let n5 = site.machine("n5");
     n5.until("posthousectl node ok-to-stop n5");
     n5.run("sudo systemctl stop posthouse-node; sudo rm -r /var/lib/posthouse; sudo systemctl start posthouse-node");
-    n5.until("sudo posthousectl status");
+    n5.until("{ sudo posthousectl status 2>&1 || true; } | grep 'node add --replaces n5'");
+    n5.run(&format!("{} --replaces n5", new_line(site)));
+    n5.run("posthousectl context remove mail --yes; sudo posthouse setup");
 }
 
 /// Without the drain that the manual has first.
@@ -130,9 +132,10 @@ fn the_holder_is_removed_and_returns(site: &Site) {
     site.machine("n2").until(&format!("! {LISTS} | grep 10.20.0.14"));
     assert_ne!(site.holder(), "n4");
 
-    let [n2, n4] = ["n2", "n4"].map(|name| site.machine(name));
-    assert!(n4.fails("sudo posthouse setup").contains("on another machine: posthousectl node allow n4"));
-    n2.run("posthousectl node allow n4");
+    let n4 = site.machine("n4");
+    assert!(n4.fails("sudo posthouse setup").contains("sudo posthousectl node add"));
+    n4.run(&new_line(site).replace("posthouse setup --join", "posthousectl node add"));
+    n4.run("posthousectl context remove mail --yes");
     follow_fix(n4, &n4.fails("sudo posthouse setup"));
     n4.run("sudo posthouse setup");
 }
@@ -179,8 +182,8 @@ fn a_virtual_ip_is_added_later_over_ipv6() {
 
     // The second machine was made a first machine by mistake.
     n2.run("sudo posthouse setup --no-vip");
-    follow_fix(n2, &refuses(n2, join_line(&printed), &["the token is for another cluster"]));
-    assert!(n2.run(join_line(&printed)).contains("posthousectl context remove mail"));
+    follow_fix(n2, &refuses(n2, &join_line(&printed), &["the token is for another cluster"]));
+    assert!(n2.run(&join_line(&printed)).contains("posthousectl context remove mail"));
     n2.run("posthousectl context remove mail --yes");
 
     // The service posthouse-peers writes these lists a moment after the join.

@@ -4,6 +4,7 @@
 mod by_hand;
 mod faults;
 mod growing;
+mod leaving;
 mod ordinary_day;
 mod pages;
 mod released;

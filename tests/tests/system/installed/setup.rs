@@ -64,20 +64,17 @@ fn each_slip_gets_its_cause_and_its_fix() {
 
     n1.run("echo '# ours' | sudo tee -a /etc/posthouse/{node,front}.toml /etc/keepalived/keepalived.conf");
     let before = n1.run(STATE);
-    n1.run(&format!("{FIRST} --changed-exit-code 10"));
+    let printed = n1.run(&format!("{FIRST} --changed-exit-code 10"));
     assert!(before == n1.run(STATE), "a second run has changed the machine");
     refuses(n1, "sudo posthouse setup --name n7", &["--name was \"n1\""]);
     refuses(n1, "sudo posthouse setup --vip 10.20.0.26", &["keepalived.conf is in the way"]);
 
-    let join = join_line(&printed);
+    let join = &join_line(&printed);
     a_copy_of_another_machine(n1, n2, join);
     slips_of_a_further_machine(&site, join);
     closed_ports(&site, join);
     assert!(n2.run("posthousectl front list").contains("front-n2"));
-    assert_eq!(
-        n1.run("sudo cat /etc/posthouse/{node,front}.secret"),
-        n2.run("sudo cat /etc/posthouse/{node,front}.secret")
-    );
+    assert_eq!(n1.run("sudo cat /etc/posthouse/node.secret"), n2.run("sudo cat /etc/posthouse/node.secret"));
     site.relays("two");
     site.step("two machines relay");
 }
@@ -139,7 +136,7 @@ fn slips_of_a_further_machine(site: &Site, join: &str) {
     refuses(n2, &format!("{join} --replaces n1"), &["n1 cannot be replaced"]);
     refuses(n2, &format!("{join} --vip 10.20.0.26"), &["no virtual IP of the cluster"]);
     let expired = n1.run("posthousectl cluster join-token create --expires 1s; sleep 1");
-    refuses(n2, join_line(&expired), &["expired"]);
+    refuses(n2, &join_line(&expired), &["expired"]);
 
     // Containers share the kernel's clock.
     posthouse_tests::tools::days_later(site.path(), 0);
@@ -182,9 +179,10 @@ def events():
              for folder in glob.glob(place + "/") for entry in os.scandir(folder) if not entry.name.endswith(".new")}
     return files | {line[:20] for line in open("/tmp/said")}
 open("/tmp/said", "w")
+open("/tmp/given", "w").write(sys.stdin.read())
 seen = events()
 for kills in range(200):
-    run = subprocess.Popen(sys.argv[1:], stdout=open("/tmp/said", "w"), stderr=subprocess.STDOUT)
+    run = subprocess.Popen(sys.argv[1:], stdin=open("/tmp/given"), stdout=open("/tmp/said", "w"), stderr=subprocess.STDOUT)
     while run.poll() is None and (now := events()) <= seen:
         pass
     run.kill()
@@ -220,7 +218,7 @@ fn a_killed_setup_goes_on() {
     n1.run(FIRST);
 
     let load = site.start_load(1);
-    killed_at_each_step(n2, join_line(&n1.run("posthousectl cluster join-token create")));
+    killed_at_each_step(n2, &join_line(&n1.run("posthousectl cluster join-token create")));
     let sent = load.finish(&site);
     assert!(sent.holders.iter().all(|(_, holders)| holders.iter().all(|name| name == "n1")), "{:?}", sent.holders);
     assert_eq!(n2.until("posthousectl cluster status >/dev/null; posthousectl node list -o name"), "n1\nn2\n");

@@ -34,13 +34,13 @@ fn a_new_machine_becomes_the_first_node() {
     let said = until(PATIENCE, "the log says what to do", || {
         Some(node.log_text()).filter(|text| text.contains("this node belongs to no cluster yet"))
     });
-    assert!(said.contains("posthousectl cluster init") && said.contains("posthousectl node add --token"), "{said}");
+    assert!(said.contains("posthousectl cluster init") && said.contains("posthousectl node add"), "{said}");
     let (code, page) = http_get(http, "/readyz?verbose");
     assert!(code == 503 && page.contains("[-]member"), "{code} {page}");
     assert_eq!(http_get(http, "/livez").0, 200);
     let output = ctl.run(&["status"]);
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(said.contains("posthousectl cluster init") && said.contains("posthousectl node add --token"), "{said}");
+    assert!(said.contains("posthousectl cluster init") && said.contains("posthousectl node add"), "{said}");
     assert_eq!(ctl.json(&["status"])["state"], "uninitialised");
     let (code, said) = ctl.fails(&["connector", "list"]);
     assert!(code != 0 && said.contains("cluster init"), "{code} {said}");

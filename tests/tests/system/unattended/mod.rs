@@ -6,6 +6,7 @@ pub(crate) mod ansible;
 mod forming;
 mod growing;
 mod helm;
+mod leaving;
 mod repairs;
 mod replacing;
 mod volumes;

@@ -11,6 +11,7 @@ pub(super) mod dkim;
 pub(super) mod fronts;
 pub(super) mod last_admin;
 pub(super) mod losses;
+pub(super) mod machine_contexts;
 pub(super) mod many_connectors;
 pub(super) mod members;
 pub(super) mod missing;

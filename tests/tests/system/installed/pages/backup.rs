@@ -55,7 +55,7 @@ pub(super) fn empty_machines_are_restored(site: &mut Site) {
     site.relays("restored-cluster");
 
     for name in ["n2", "n3"] {
-        site.machine(name).run(join_line(&said));
+        site.machine(name).run(&join_line(&said));
     }
     in_terminal(n1, page.block("accept-loss"), "");
     has(&n1.until("posthousectl status --strict"), &["3/3"]);

@@ -16,7 +16,7 @@ fn the_page_on_two_sites_runs() {
     site.add_three_machines();
     let printed = site.follow("install.md", &["n1", "n2"]);
     site.machine("n3").run(install.block("apt install"));
-    site.machine("n3").run(&page.block("--no-vip").replace("sudo posthouse setup --join TOKEN", join_line(&printed)));
+    site.machine("n3").run(&page.block("--no-vip").replace("sudo posthouse setup --join", &join_line(&printed)));
 
     site.machine("n1").type_in(page.block("n2 --label site=north"));
     shows(&site, page.block("site south (n3)"));
