@@ -58,6 +58,7 @@ pub mod code {
     pub const RISK_NEEDS_REASON: &str = "PH-ALLOW-008";
     pub const SIGN_IN_FAILED: &str = "PH-AUTH-005";
     pub const TOO_MANY_SIGN_INS: &str = "PH-AUTH-006";
+    pub const SECRET_STAYS: &str = "PH-AUTH-011";
     pub const RANGE_INVALID: &str = "PH-ALLOW-002";
     pub const CONNECTOR_NOT_FOUND: &str = "PH-CONN-001";
     pub const NOT_RESTORED: &str = "PH-HIST-001";
@@ -317,11 +318,11 @@ pub const ALL: &[ProblemCode] = &[
         "Check the settings oidc_issuer and https_proxy. Until then: posthousectl console.",
     ),
     row(
-        "PH-AUTH-011",
+        code::SECRET_STAYS,
         Exit::Invalid,
         "A stored secret is not sent to another server.",
-        "A test or a change in the console names a new server or proxy, and no secret.",
-        "Enter the password or secret again.",
+        "A change names a new smart host, token endpoint, directory server or proxy, and no secret.",
+        "Give the password, secret or URL again, in the same change.",
     ),
     row(
         "PH-AUTH-012",

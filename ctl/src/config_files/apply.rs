@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use posthouse_client::parse;
 use posthouse_import::configuration::cluster::Cluster;
-use posthouse_import::configuration::kinds::{Id, called};
+use posthouse_import::configuration::kinds::{Id, Objects, called};
 use posthouse_import::configuration::plan::{Effect, Options, Plan, Planned, Step};
 use posthouse_policy::advice::command;
 use posthouse_proto::rpc;
@@ -20,8 +20,8 @@ use super::{read, secrets, show, size};
 use crate::client::Client;
 use crate::commands::shared::effects;
 use crate::console::Console;
-use crate::error::{Exit, Failure};
-use crate::mutation::{Deed, WriteFlags, finish, gains_table, note_stopped};
+use crate::error::{Exit, Failure, code};
+use crate::mutation::{Deed, WriteFlags, finish, note_stopped};
 use crate::output::{self, Format};
 
 /// The files.
@@ -83,8 +83,8 @@ pub(crate) struct ApplyArgs {
 /// When a file is not valid, or the cluster does not answer.
 pub(crate) async fn diff(args: DiffArgs, console: &Console) -> Result<Exit, Failure> {
     let options = Options { prune: args.files.prune, write: WriteOptions::default() };
-    let Compared { mut client, cluster, mut plan, warnings } = compare(&args.files, &options, console).await?;
-    let mut tried = trial::run(&mut client, console, &mut plan, true).await?;
+    let Compared { mut client, cluster, mut plan, warnings, wanted } = compare(&args.files, &options, console).await?;
+    let mut tried = try_with_secrets(&mut client, console, &mut plan, &wanted, true).await?;
     tried.warnings.extend(warnings);
     show::find_last_use(&mut client, &mut plan).await;
     print_plan("diff", &args.files, console, &cluster, &plan, &tried)?;
@@ -97,6 +97,8 @@ struct Compared {
     plan: Plan,
     /// About how the files are written.
     warnings: Vec<String>,
+    /// What the files have.
+    wanted: Objects,
 }
 
 async fn compare(flags: &FileFlags, options: &Options, console: &Console) -> Result<Compared, Failure> {
@@ -105,7 +107,25 @@ async fn compare(flags: &FileFlags, options: &Options, console: &Console) -> Res
     let cluster = cluster::read(&mut client).await?;
     size::check(&files.objects, &cluster.objects)?;
     let plan = files.plan(&cluster, options)?;
-    Ok(Compared { client, cluster, plan, warnings: files.warnings })
+    Ok(Compared { client, cluster, plan, warnings: files.warnings, wanted: files.objects })
+}
+
+/// Tries the plan. Where the cluster asks for a secret again, it gets the secret that the files name.
+async fn try_with_secrets(
+    client: &mut Client,
+    console: &Console,
+    plan: &mut Plan,
+    wanted: &Objects,
+    names_devices: bool,
+) -> Result<Tried, Failure> {
+    let tried = trial::run(client, console, plan, names_devices).await?;
+    let asked = tried.refused.iter().filter(|(_, problem)| problem.code == code::SECRET_STAYS);
+    let mut passwords = secrets::Passwords::default();
+    let mut is_given = false;
+    for (id, object) in asked.filter_map(|(id, _)| wanted.get_key_value(id)) {
+        is_given |= plan.give_secret(id, object, &mut passwords)?;
+    }
+    if is_given { trial::run(client, console, plan, names_devices).await } else { Ok(tried) }
 }
 
 /// Prints the differences, what would be refused, and the command that makes exactly these changes.
@@ -164,10 +184,11 @@ pub(crate) async fn run(args: ApplyArgs, console: &Console) -> Result<u8, Failur
     }
     let changed = args.changed_exit_code.unwrap_or(Exit::Done as u8);
     let options = Options { prune: args.files.prune, write: WriteOptions { if_revision: None, ..write } };
-    let Compared { mut client, cluster, mut plan, warnings } = compare(&args.files, &options, console).await?;
+    let Compared { mut client, cluster, mut plan, warnings, wanted } = compare(&args.files, &options, console).await?;
     check_revision(args.write.if_revision, &cluster)?;
     secrets::refuse(&plan.missing)?;
-    let mut tried = trial::run(&mut client, console, &mut plan, args.write.dry_run || console.asks()).await?;
+    let mut tried =
+        try_with_secrets(&mut client, console, &mut plan, &wanted, args.write.dry_run || console.asks()).await?;
     refuse(&plan, &tried)?;
     if args.atomic {
         as_one_revision(&mut client, &plan, true).await?;

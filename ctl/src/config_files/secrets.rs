@@ -1,5 +1,5 @@
-//! Where new objects get their secrets, which are never in the files. A cluster that has the
-//! object keeps its secret.
+//! Where objects get their secrets, which are never in the files. A cluster that has the object keeps its secret, unless
+//! it asks for the secret again because a server is new.
 
 use std::collections::BTreeMap;
 

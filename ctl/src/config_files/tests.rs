@@ -359,6 +359,25 @@ fn prune_deletes_only_kinds_that_the_files_have() {
 }
 
 #[test]
+fn a_file_without_tls_keeps_the_mode_of_a_login() {
+    let route = |keys: &str| format!("[route.default]\naddress_spaces = \"*\"\nto = \"hub\"\n{keys}");
+    let with_login = |keys: &str| route(&format!("auth_user = \"relay\"\n{keys}"));
+    let [opportunistic, required] = ["tls = \"opportunistic\"", "tls = \"required\""];
+    for (stored, file, expected) in [
+        (with_login(opportunistic), with_login(""), None),
+        (with_login(required), with_login(""), None),
+        (with_login(required), with_login(opportunistic), Some("required -> opportunistic")),
+        (route(""), with_login(""), Some("opportunistic -> verified")),
+        (route(""), with_login(opportunistic), None),
+        (route(required), route(""), Some("required -> opportunistic")),
+    ] {
+        let plan = planned(&file, &cluster(&stored), false);
+        let tls = plan.objects.iter().flat_map(|object| &object.differences).find(|one| one.field == "tls");
+        assert_eq!(tls.map(|one| format!("{} -> {}", one.before, one.after)).as_deref(), expected, "{stored}\n{file}");
+    }
+}
+
+#[test]
 fn new_objects_without_a_secret_come_with_their_command() {
     let plan = planned(
         "[credential.erp]\nsenders = [\"erp@corp.example\", \"*\"]\n[credential.mfp]\nsenders = \"*\"\n\

@@ -104,6 +104,7 @@ async fn ask(
 
 fn settle(plan: &mut Plan, results: Vec<Option<ConfigurationChangeResult>>) -> Tried {
     let mut tried = Tried::default();
+    plan.joined.clear();
     let (mut steps, mut revision) = (Vec::new(), None);
     for (step, result) in std::mem::take(&mut plan.steps).into_iter().zip(results) {
         let ConfigurationChangeResult { write, problem } = result.unwrap_or_default();

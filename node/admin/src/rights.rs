@@ -206,7 +206,6 @@ pub(super) fn authorize<T>(context: &Context, request: &Request<T>, right: Right
         administrator_key,
         signed_in_at_ms,
         is_for_page: request.extensions().get::<posthouse_console::Caller>().is_some_and(|caller| caller.is_for_page),
-        repeats_secrets: signed_in_at_ms.is_some(),
         trial: None,
     };
     actor.needs(right)?;
@@ -227,8 +226,6 @@ pub(crate) struct Actor {
     pub(crate) signed_in_at_ms: Option<i64>,
     /// The call is a part of a page of the console, which records its searches and refusals itself.
     pub(crate) is_for_page: bool,
-    /// A stored secret must be given again for a new server. It holds for browsers, and for tests of changes.
-    pub(crate) repeats_secrets: bool,
     /// If present, changes are tried on this copy of the state and not proposed.
     pub(crate) trial: Option<Arc<Trial>>,
 }
@@ -264,20 +261,6 @@ impl Actor {
                 Err(status(problem(Exit::NotPermitted, code::MISSING_RIGHT, "not permitted", cause, &fix)))
             }
             None => self.needs(Right::Administer),
-        }
-    }
-
-    /// Refuses a change that would send a stored secret to a server which did not get it before.
-    pub(super) fn may_keep_secret<T: PartialEq + std::fmt::Display>(
-        &self,
-        before: &[T],
-        after: &[T],
-    ) -> Result<(), Status> {
-        match after.iter().find(|server| self.repeats_secrets && !before.contains(server)) {
-            Some(new) => {
-                Err(reject("PH-AUTH-011", "the stored secret is not sent to another server", format!("{new} is new")))
-            }
-            None => Ok(()),
         }
     }
 

@@ -1,13 +1,10 @@
 //! Fills a route with the settings of a provider. What the person has typed overrides them. The route gets the values,
 //! not the name of the preset.
 
-use posthouse_policy::route::{Preset, PresetError, PresetLogin, SendConnector, SmartHost};
+use posthouse_policy::route::{Preset, PresetError, PresetLogin};
 use posthouse_proto::v1::{PutRouteRequest, Route, StringList};
 
 use crate::InputError;
-
-/// Ports for submission with STARTTLS: a login should never leave without it (RFC 8314 §3.3).
-const SUBMISSION_PORTS: [u16; 2] = [587, 2587];
 
 /// A provider and what differs between its accounts.
 #[derive(Clone, Debug, Default)]
@@ -69,17 +66,7 @@ impl Provider {
 
     /// Completes a new route.
     fn complete(&self, route: &mut Route, secrets: &Secrets) -> Result<(), InputError> {
-        if let Some(preset) = self.preset {
-            self.apply(preset, route, secrets)?;
-        }
-        if secrets.oauth.is_some() {
-            // RFC 6750 §5.3: a bearer token is sent only to a server whose certificate is valid.
-            route.tls.get_or_insert_with(|| "verified".to_owned());
-        }
-        if route.tls.is_none() && needs_tls(route) {
-            route.tls = Some("required".to_owned());
-        }
-        Ok(())
+        self.preset.map_or(Ok(()), |preset| self.apply(preset, route, secrets))
     }
 
     /// Completes a change of a route. What belonged to the next hop before is reset, above all its login.
@@ -186,18 +173,6 @@ fn has_host(route: &Route) -> bool {
     route.smart_hosts.as_ref().is_some_and(|hosts| !hosts.values.is_empty())
 }
 
-/// Whether all smart hosts have ports on which every provider offers TLS.
-fn needs_tls(route: &Route) -> bool {
-    let has_login = route.auth_user.as_ref().is_some_and(|user| !user.is_empty());
-    let hosts = route.smart_hosts.as_ref().map(|hosts| hosts.values.as_slice()).unwrap_or_default();
-    let by_port = SendConnector::new("");
-    let is_tls_port = |text: &String| {
-        let port = text.parse::<SmartHost>().map_or(0, |host| host.port);
-        by_port.is_tls_on_connect(port) || (has_login && SUBMISSION_PORTS.contains(&port))
-    };
-    !hosts.is_empty() && hosts.iter().all(is_tls_port)
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -224,16 +199,6 @@ mod tests {
         assert_eq!((route.rate_per_minute_total, route.max_recipients_per_message), (Some(10), Some(500)));
         let url = "https://login.microsoftonline.com/corp.example/oauth2/v2.0/token";
         assert_eq!(route.oauth_token_url.as_deref(), Some(url));
-    }
-
-    #[test]
-    fn tokens_go_to_verified_servers_by_default() {
-        let secrets = Secrets { oauth: Some("s".to_owned()), password: None };
-        for (wanted, expected) in [(None, "verified"), (Some("required"), "required")] {
-            let mut route = Route { tls: wanted.map(str::to_owned), ..with_user("scan@corp.example") };
-            provider("").complete(&mut route, &secrets).unwrap();
-            assert_eq!(route.tls.as_deref(), Some(expected));
-        }
     }
 
     #[test]
@@ -291,22 +256,5 @@ mod tests {
         assert!(provider("amazon-ses").complete(&mut with_user("u"), &password).is_err(), "the region is missing");
         let google = Provider { tenant: "corp.example".to_owned(), ..provider("google-relay") };
         assert!(google.complete(&mut Route::default(), &Secrets::default()).is_err(), "it has no tenant");
-    }
-
-    #[test]
-    fn tls_is_required_where_every_provider_has_it() {
-        for (hosts, user, tls) in [
-            (&["hub.corp.example:465"][..], "", Some("required")),
-            (&["hub.corp.example:587"], "u", Some("required")),
-            (&["hub.corp.example:587"], "", None),
-            (&["hub.corp.example"], "u", None),
-            (&["hub.corp.example:465", "hub.corp.example:25"], "", None),
-            (&[], "", None),
-        ] {
-            let values = hosts.iter().map(|&host| host.to_owned()).collect();
-            let mut route = Route { smart_hosts: Some(StringList { values }), ..with_user(user) };
-            provider("").complete(&mut route, &Secrets::default()).unwrap();
-            assert_eq!(route.tls.as_deref(), tls, "{hosts:?}");
-        }
     }
 }

@@ -86,7 +86,7 @@ struct RouteFlags {
 #[command(before_help = "Examples:
   posthousectl route add '*' --to smarthost.corp.example:25
   posthousectl route add '*' --to a.corp.example=3 --to b.corp.example=1 --to standby.corp.example
-  posthousectl route add '*' --to mail.provider.example:587 --tls verified --auth-user relay --auth-password-file pw
+  posthousectl route add '*' --to mail.provider.example:587 --auth-user relay --auth-password-file pw
   posthousectl route add '*' --preset sendgrid --auth-password-file key
   posthousectl route add partner.example --mx --tls required
   posthousectl route add '*' --name scanners --connectors scanners --to archive.corp.example")]
@@ -125,7 +125,8 @@ pub(crate) struct AddArgs {
   posthousectl route set default --tls required --if-revision 41
   posthousectl route set default --preset sendgrid --auth-password-file key
 
-Queued messages use the new settings at once, without queue retry.")]
+A new smart host, token endpoint or proxy needs the password or secret again. Queued messages use the new settings at \
+once, without queue retry.")]
 pub(crate) struct SetArgs {
     /// Name; * is default, and *.corp.example is corp.example
     route: String,

@@ -23,7 +23,7 @@ use crate::peers::member_status::member_statuses;
 use crate::peers::test_everywhere;
 use crate::problem::{internal, not_committed, not_found, reject};
 use crate::rights::Actor;
-use crate::write::merged_write;
+use crate::write::{merged_write, stored_secret};
 use events::{Event, EventState};
 use formats::Target;
 
@@ -55,7 +55,7 @@ pub(super) async fn put(
         convert::check_authorities(INVALID, &alert.tls_ca)?;
         alert.sealed_url = sealed.clone().unwrap_or(alert.sealed_url);
         if let Some(found) = found.filter(|_| sealed.is_none()) {
-            actor.may_keep_secret(found.value.proxy.as_slice(), alert.proxy.as_slice())?;
+            stored_secret::check(&*found.value, &alert)?;
         }
         if create || found.is_some() {
             let (target, level) = (target(context, &alert).map_err(|cause| wrong(&cause))?, view.state.level());

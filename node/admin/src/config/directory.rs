@@ -18,7 +18,7 @@ use crate::convert;
 use crate::peers::test_everywhere;
 use crate::problem::{internal, not_committed, not_found, reject};
 use crate::rights::Actor;
-use crate::write::{merged_write, write};
+use crate::write::{merged_write, stored_secret, write};
 
 const INVALID: &str = "PH-DIR-003";
 pub(crate) const AWAY: &str = "PH-DIR-005";
@@ -61,7 +61,7 @@ pub(crate) async fn put(
         directory.sealed_password = sealed.clone().unwrap_or(directory.sealed_password);
         directory.check().map_err(wrong)?;
         if sealed.is_none() {
-            actor.may_keep_secret(&before.servers, &directory.servers)?;
+            stored_secret::check(&before, &directory)?;
         }
         let (needed, level) = (Change::DeleteDirectory { name: String::new() }.level(), view.state.level());
         if level < needed {

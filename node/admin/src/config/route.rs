@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use posthouse_policy::advice::{Warning, command};
-use posthouse_policy::route::{SendConnector, SendTls, SmartHost};
+use posthouse_policy::route::{LoginKind, SendConnector, SendTls, SmartHost};
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{Change, Feature, StateView, Versioned};
 use posthouse_proto::v1;
@@ -14,7 +14,7 @@ use crate::config::route_login::{Secrets, login};
 use crate::context::Context;
 use crate::convert::{bad, merge_settings};
 use crate::rights::Actor;
-use crate::write::merged_write;
+use crate::write::{merged_write, stored_secret};
 
 /// Ports on which servers greet before TLS.
 const STARTTLS_PORTS: [u16; 3] = [25, 587, 2587];
@@ -41,14 +41,11 @@ pub(crate) async fn put(
         domain => super::route_host::complete(&context.queue.outbound().dns, domain, &mut from).await?,
     };
     merged_write!(context, actor, options, |view| {
-        let found = view.state.routes.get(&from.name);
-        let base = match found {
-            Some(found) if !create => (*found.value).clone(),
-            _ => SendConnector::new(from.name.clone()),
-        };
-        let mut route = merge(context, base, &from, secrets)?;
-        if let Some(found) = found.filter(|_| !create && secrets.password.or(secrets.oauth).is_none()) {
-            actor.may_keep_secret(&servers_of_login(&found.value), &servers_of_login(&route))?;
+        let found = view.state.routes.get(&from.name).filter(|_| !create);
+        let stored = found.map(|found| &*found.value);
+        let mut route = merge(context, stored, &from, secrets)?;
+        if let Some(stored) = stored.filter(|_| secrets.password.or(secrets.oauth).is_none()) {
+            stored_secret::check(stored, &route)?;
         }
         if let Some(wanted) = from.tls_certificate_name.as_deref().filter(|wanted| !wanted.is_empty()) {
             route.tls_certificate_name = Some(super::tls::certificate_name(&view.state, wanted)?);
@@ -62,34 +59,33 @@ pub(crate) async fn put(
                 left_out = Some(warning.remedy("after cluster upgrade finish", set));
             }
         }
-        let revision = found.filter(|_| !create).map(|found| found.revision);
+        let revision = found.map(|found| found.revision);
         let more = [guessed.clone(), left_out, unknown_certificate(&route, &view)].into_iter().flatten();
         let warnings = warnings(&route, view.state.level()).into_iter().chain(more).collect();
         (Change::PutRoute { create, route: Box::new(route) }, revision, warnings)
     })
 }
 
-/// The servers that the secret of a route, or a token for it, goes to or through.
-fn servers_of_login(route: &SendConnector) -> Vec<String> {
-    let proxy = route.oauth().and_then(|client| client.proxy.as_ref());
-    let hosts = route.smart_hosts.iter().filter(|_| route.auth.is_some()).chain(proxy).map(SmartHost::address);
-    hosts.chain(route.oauth().map(|client| client.token_url.authority())).collect()
-}
-
 /// Applies the fields that the request has.
 fn merge(
     context: &Context,
-    mut route: SendConnector,
+    stored: Option<&SendConnector>,
     from: &v1::Route,
     secrets: Secrets<'_>,
 ) -> Result<SendConnector, Status> {
+    let mut route = stored.cloned().unwrap_or_else(|| SendConnector::new(from.name.clone()));
     merge_settings(ROUTE, &mut route, from)?;
-    check_transport(&route, from)?;
     route.tls_names.iter_mut().for_each(|name| name.make_ascii_lowercase());
     if let Some(pem) = from.tls_ca.as_ref().filter(|pem| !pem.is_empty()) {
         super::tls::check_authorities(pem).map_err(|error| bad(ROUTE, "tls_ca_file", error))?;
     }
     route.auth = login(context, &route, from, secrets)?;
+
+    if from.tls.is_none() {
+        let before = stored.map(|stored| (stored.tls, stored.login_kind()));
+        route.tls = SendTls::unless_named(&route.smart_hosts, route.login_kind(), before);
+    }
+    check_transport(&route, from)?;
     Ok(route)
 }
 
@@ -122,15 +118,10 @@ fn warnings(route: &SendConnector, level: u32) -> Vec<Warning> {
     {
         warnings.push(Warning::remark(format!("nodes of the older version cannot send to {}", host.address())));
     }
-    let has_password = route.auth.as_ref().is_some_and(|auth| auth.oauth.is_none());
+    let has_password = route.login_kind() == LoginKind::Password;
     if has_password && route.tls == SendTls::Off {
         warnings
             .push(Warning::remark("a password is never sent without TLS: only logins by SCRAM-SHA-256 are possible"));
-    }
-    if route.auth.is_some() && !has_password && route.tls != SendTls::Verified {
-        warnings.push(Warning::remark(
-            "access tokens are sent to a server whose certificate is not checked: --tls verified",
-        ));
     }
     let is_microsoft = |host: &SmartHost| host.host.ends_with(".office365.com");
     if has_password && route.smart_hosts.iter().any(is_microsoft) {

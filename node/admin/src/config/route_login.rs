@@ -63,7 +63,9 @@ pub(crate) fn login(
         }
         (None, Some(text)) => {
             let secret = OAuthSecret::parse(text).map_err(|error| incomplete(route, format!("the secret: {error}")))?;
-            let oauth = Some(client(route, from, known_client, Some(&secret))?);
+            // A secret that is only given again, as for a new server, resets neither token endpoint nor end date.
+            let is_new = known_client.is_none() || !is_stored(context, route, text.trim());
+            let oauth = Some(client(route, from, known_client, is_new.then_some(&secret))?);
             Ok(Some(RouteAuth { user, sealed_password: sealed(context, route, text.trim())?, oauth }))
         }
         (None, None) => match (known, known_client) {
@@ -80,6 +82,10 @@ pub(crate) fn login(
             _ => wrong("a user needs a password"),
         },
     }
+}
+
+fn is_stored(context: &Context, route: &SendConnector, secret: &str) -> bool {
+    (context.queue.outbound().open_secret)(route).is_ok_and(|stored| stored == secret)
 }
 
 fn sealed(context: &Context, route: &SendConnector, secret: &str) -> Result<SealedSecret, Status> {

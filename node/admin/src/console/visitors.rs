@@ -362,7 +362,6 @@ pub(crate) fn actor(user: &str, from: &str) -> Actor {
         administrator_key: None,
         signed_in_at_ms: None,
         is_for_page: true,
-        repeats_secrets: true,
         trial: None,
     }
 }

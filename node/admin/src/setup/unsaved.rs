@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use posthouse_core::queue::TestDepth;
 use posthouse_policy::route::{AddressSpace, OAuthGrant, SendConnector};
-use posthouse_policy::state::{Objects, SecretName};
+use posthouse_policy::state::{ClusterState, Objects, SecretName};
 use posthouse_proto::words::TestStage;
 use posthouse_proto::{rpc, v1};
 use posthouse_smtp::mail::Domain;
@@ -35,7 +35,7 @@ pub(crate) async fn test(
     actor: &Actor,
     request: v1::TestChangeRequest,
 ) -> Result<v1::TestReply, Status> {
-    let actor = &Actor { trial: Some(Arc::new(Trial::new(context.view()))), repeats_secrets: true, ..actor.clone() };
+    let actor = &Actor { trial: Some(Arc::new(Trial::new(context.view()))), ..actor.clone() };
     // The servers are noted once they are valid, because a mistyped server may have a password in it.
     let begin = |action, name: &str| Audit::action(context, actor, action, &json!({"name": name, "unsaved": true}));
     let mut audit;
@@ -55,9 +55,17 @@ pub(crate) async fn test(
         _ => return Err(untestable("the request must have one route, directory or alert")),
     };
     if let Some(reply) = tested.as_mut().ok().filter(|_| !request.this_node_only) {
-        add_other_nodes(context, request, reply).await;
+        add_other_nodes(context, with_tls_mode(request, &actor.view(context).state), reply).await;
     }
     audit.end_test(tested, evidence::passed).await
+}
+
+/// Names the TLS mode that a route was `tested` with here, so that no node of another version logs in with a weaker mode.
+fn with_tls_mode(mut request: v1::TestChangeRequest, tested: &ClusterState) -> v1::TestChangeRequest {
+    if let Some(route) = request.route.as_mut().and_then(|put| put.route.as_mut()) {
+        route.tls = tested.routes.get(route.name.trim()).map(|found| found.value.tls.to_string());
+    }
+    request
 }
 
 async fn add_other_nodes(context: &Context, request: v1::TestChangeRequest, reply: &mut v1::TestReply) {

@@ -10,6 +10,7 @@ pub(crate) mod repeated;
 mod replay;
 mod rights_lost;
 pub(crate) mod stopped;
+pub(crate) mod stored_secret;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -103,7 +103,7 @@ pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
                     p.small { a href=(url("/change/route-secret", &[("name", &route.name)])) { "New secret, certificate or key, with its end date" } }
                 }
             })) }
-            (part("TLS", "Encryption between Posthouse and the next hop.", own("tls")))
+            (part("TLS", "Encryption between Posthouse and the next hop. A first login requires a valid certificate, unless you change this choice too.", own("tls")))
             (part("Messages", "What the next hop gets.", html! { div.form { (own("rewrite_from")) (own("archive_to")) } (own("hide_client")) }))
             (part("Limits", "Of all nodes together. Further messages wait.", html! {
                 div.fields { (own("recipients_per_day_total")) (own("rate_per_minute_total")) (own("max_connections_total")) }

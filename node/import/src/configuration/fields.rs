@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::Fields;
+use super::{Fields, field};
 
 /// The settings `R` of an API object that differ from their defaults.
 pub fn of<R: Record>(object: &impl Serialize) -> Fields {
@@ -80,4 +80,9 @@ pub fn text(value: &Value) -> String {
         Value::Null => String::new(),
         other => other.to_string(),
     }
+}
+
+/// The values of a field that is a list.
+pub(super) fn list(fields: &Fields, key: &str) -> Vec<String> {
+    field(fields, key).and_then(|value| value.as_array()).into_iter().flatten().map(text).collect()
 }

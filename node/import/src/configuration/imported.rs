@@ -11,7 +11,7 @@ use posthouse_policy::setting::Record;
 use posthouse_proto::v1::{Connector, Route};
 
 use super::kinds::{Id, Kind};
-use super::{Fields, Object, RangeFacts, fields};
+use super::{Fields, Object, RangeFacts, fields, route_tls};
 
 /// Keys with their values, as in a file.
 pub(crate) type Keys = Fields;
@@ -35,7 +35,7 @@ impl Imported {
     pub(crate) fn route(name: &str, keys: &Keys) -> Result<Self, InputError> {
         let route = fields::message::<SendConnector, Route>(name, keys)?;
         check_route(&route).map_err(|cause| InputError::usage(format!("route {name} is not valid"), cause, ""))?;
-        let fields = fields::of::<SendConnector>(&route);
+        let fields = route_tls::fields_of(&route);
         Ok(Self((Kind::Route, name.to_owned()), Object { fields, ..Object::default() }))
     }
 

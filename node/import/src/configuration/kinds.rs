@@ -23,7 +23,8 @@ use posthouse_proto::v1::{self, NameRequest, WriteOptions};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Fields, Object, field, fields};
+use super::fields::list;
+use super::{Fields, Object, field, fields, route_tls};
 
 /// A kind of object, named as its command. In the order of the export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
@@ -101,6 +102,15 @@ impl Kind {
     /// Whether an object has this key or alias.
     pub fn is_key(self, key: &str) -> bool {
         self.keys().any(|known| known == key) || self.settings().any(|setting| setting_flags::is_key(setting, key))
+    }
+
+    /// The keys of the object that was `found` in the cluster and of the `wanted` object, as they are compared.
+    pub(super) fn comparable(self, found: Option<&Object>, wanted: &Object) -> (Fields, Fields) {
+        let found = found.map(|found| &found.fields);
+        match self {
+            Self::Route => route_tls::comparable(found, &wanted.fields),
+            _ => (found.cloned().unwrap_or_default(), wanted.fields.clone()),
+        }
     }
 
     /// The default of a key, in words that its flag accepts.
@@ -198,7 +208,8 @@ pub struct Secret {
 
 /// The comment in exported files. A test compares it with the rows.
 pub const SECRETS: &str = "\
-# Passwords and private keys are never in these files. A cluster that has the object keeps its secret. For a new one:
+# Passwords and private keys are never in these files. A cluster that has the object keeps its secret. For a new object
+# or a new server:
 #   credential   password_file = \"FILE\", or the variable POSTHOUSECTL_PASSWORD_ and its name, as in …_SCANNER_CORP_EXAMPLE
 #   route        auth_password_file or oauth_secret_file = \"FILE\", or the variable POSTHOUSECTL_ROUTE_PASSWORD_ and its name
 #   alert        url_file = \"FILE\", or the variable POSTHOUSECTL_ALERT_URL_ and its name
@@ -303,8 +314,8 @@ fn route() -> Row {
         stored: Some(ObjectKind::Route),
         file: Some("routes.toml"),
         other_keys: &["tls_ca_file"],
-        canonical: fields::canonical::<SendConnector, v1::Route>,
-        list: Some(|all| all.routes.iter().map(|one| listed::<SendConnector>(&one.name, one.revision, one)).collect()),
+        canonical: |name, keys| Ok(route_tls::fields_of(&fields::message::<SendConnector, _>(name, keys)?)),
+        list: Some(|all| all.routes.iter().map(listed_route).collect()),
         phase: Phase::Route,
         put: Some(put_route),
         delete: Some((Phase::DeleteRoute, Change::DeleteRoute)),
@@ -326,9 +337,16 @@ fn route() -> Row {
     }
 }
 
+fn listed_route(found: &v1::Route) -> (String, Object) {
+    (found.name.clone(), Object { fields: route_tls::fields_of(found), revision: found.revision, ..Object::default() })
+}
+
 /// With the password or the OAuth2 secret, unless the route in the cluster has it.
 fn put_route(mut put: Put<'_>) -> Requested {
-    let route = Some(put.message(fields::message::<SendConnector, _>)?);
+    let changed: v1::Route = put.message(fields::message::<SendConnector, _>)?;
+    // The mode of the file also holds for a first login, where the route has this mode already.
+    let tls = route_tls::named(&put.wanted.fields).map(|mode| mode.to_string()).or_else(|| changed.tls.clone());
+    let route = Some(v1::Route { tls, ..changed });
     let user = |object: &Object| field(&object.fields, "auth_user").cloned();
     let (auth_password, oauth_secret) = match (user(put.wanted), uses_oauth(put.wanted)) {
         (None, _) => (None, None),
@@ -459,9 +477,4 @@ fn put_directory(put: Put<'_>) -> Requested {
     }
     let request = v1::PutDirectoryRequest { directory: Some(directory), create, password, options: put.options };
     Ok(Some(Change::PutDirectory(request)))
-}
-
-/// The values of a field that is a list.
-fn list(fields: &Fields, key: &str) -> Vec<String> {
-    field(fields, key).and_then(|value| value.as_array()).into_iter().flatten().map(fields::text).collect()
 }

@@ -9,6 +9,7 @@ pub mod fields;
 pub(crate) mod imported;
 pub mod kinds;
 pub mod plan;
+mod route_tls;
 pub mod secrets;
 
 use std::collections::BTreeMap;

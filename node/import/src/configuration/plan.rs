@@ -5,17 +5,18 @@ use std::collections::BTreeSet;
 use posthouse_client::InputError;
 use posthouse_client::setting_values::date;
 use posthouse_policy::connector::{Relation, RemoteIpRange};
+use posthouse_policy::route::SendConnector;
 use posthouse_proto::v1::configuration_change::Change;
 use posthouse_proto::v1::{
     AddAllowlistEntriesRequest, AllowlistEntry, Connector, ImportCertificateRequest, NameRequest, PutConnectorRequest,
-    RemoveAllowlistEntriesRequest, SetSettingsRequest, SettingValue, StringList, WriteOptions,
+    RemoveAllowlistEntriesRequest, Route, SetSettingsRequest, SettingValue, StringList, WriteOptions,
 };
 use serde::Serialize;
 use serde_json::Value;
 
 use super::cluster::Cluster;
-use super::kinds::{Id, Kind, Objects, Phase, Put, called};
-use super::secrets::{Missing, Secrets};
+use super::kinds::{Id, Kind, Objects, Phase, Put, called, uses_oauth};
+use super::secrets::{Missing, Secrets, variable};
 use super::{Fields, Object, RangeFacts, address_maps, field, fields};
 
 /// Ranges of one change: the history keeps no larger one, so that it could not be rolled back.
@@ -95,6 +96,39 @@ pub struct Plan {
     pub missing: Vec<Missing>,
 }
 
+impl Plan {
+    /// Adds the secret of the files to the change of an object that exists. Returns whether the files have the secret.
+    ///
+    /// # Errors
+    /// When its file cannot be used.
+    pub fn give_secret(&mut self, id: &Id, wanted: &Object, secrets: &mut dyn Secrets) -> Result<bool, InputError> {
+        let Some(secret) = secrets.password(id, wanted)? else { return Ok(false) };
+        let field = match self.steps.iter_mut().find(|step| step.id == *id).map(|step| &mut step.change) {
+            Some(Change::PutRoute(put)) if uses_oauth(wanted) => {
+                // A new secret would replace these with its own.
+                let named: Route = fields::message::<SendConnector, _>(&id.1, &wanted.fields)?;
+                let route = put.route.get_or_insert_default();
+                route.oauth_client_id = named.oauth_client_id;
+                route.oauth_token_url = named.oauth_token_url;
+                route.oauth_secret_expires_at =
+                    named.oauth_secret_expires_at.or_else(|| route.oauth_secret_expires_at.take());
+                &mut put.oauth_secret
+            }
+            Some(Change::PutRoute(put)) => &mut put.auth_password,
+            Some(Change::PutDirectory(put)) => &mut put.password,
+            Some(Change::PutAlert(put)) => &mut put.url,
+            _ => return Ok(false),
+        };
+        *field = Some(secret);
+
+        let source = wanted.password_file.as_ref().map_or_else(|| variable(id), |path| path.display().to_string());
+        if let Some(object) = self.objects.iter_mut().find(|object| object.id == *id) {
+            object.differences.push(Difference::new("secret", "stored".to_owned(), format!("from {source}")));
+        }
+        Ok(true)
+    }
+}
+
 /// How changes are made.
 pub struct Options {
     /// Delete what the files lack.
@@ -159,12 +193,12 @@ impl Planner<'_> {
     /// Creates an object, or changes the object that was `found` in the cluster.
     fn put(&mut self, id: &Id, wanted: &Object, found: Option<&Object>) -> Result<(), InputError> {
         let (kind, empty) = (id.0, Object::default());
-        let before = found.unwrap_or(&empty);
-        let all = [differences(kind, &before.fields, &wanted.fields), range_differences(before, wanted)].concat();
+        let (before, after) = kind.comparable(found, wanted);
+        let all = [differences(kind, &before, &after), range_differences(found.unwrap_or(&empty), wanted)].concat();
         if found.is_some() && all.is_empty() {
             return Ok(());
         }
-        let (keys, options) = (changed(kind, &before.fields, &wanted.fields), self.options_for(found));
+        let (keys, options) = (changed(kind, &before, &after), self.options_for(found));
         let mut secret = || {
             let secret = self.secrets.password(id, wanted)?;
             self.plan.missing.extend(secret.is_none().then(|| Missing::new(id, wanted)));

@@ -2,6 +2,7 @@
 //! rules. Pure.
 
 mod alert;
+mod login_tls;
 mod oauth;
 mod oauth_secret;
 mod preset;
@@ -13,6 +14,7 @@ mod settings;
 mod table;
 
 pub use alert::{Alert, AlertFormat};
+pub use login_tls::{LoginKind, PINNED_FILE};
 pub use oauth::{HttpsUrl, OAuthClient, OAuthError, OAuthGrant};
 pub use oauth_secret::{OAUTH_SECRET_BYTES_MAX, OAuthSecret, OAuthSecretError};
 pub use preset::{PRESETS, Preset, PresetError, PresetLogin, PresetOAuth};

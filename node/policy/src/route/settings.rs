@@ -49,7 +49,8 @@ settings! {
         /// Next hops as HOST:PORT, with =WEIGHT for a share; those without a weight are tried last, in this order; --to
         smart_hosts: Vec<SmartHost> = Vec::new()
             => row(4, List, General).bounds(0, LIST_MAX).aliases(&["to"]).reach(Reach::Files);
-        /// TLS to the next hop; if it fails, messages go in clear text with "opportunistic", and otherwise stay queued
+        /// TLS to the next hop; if it fails, messages go in clear text with "opportunistic", and otherwise stay queued.
+        /// A first login sets "verified", unless a mode is named
         tls: SendTls = SendTls::Opportunistic => row(6, Choice(TLS), Security).value_name("TLS");
         /// Whether TLS begins before the greeting: yes or no; empty: only on ports 465 and 2465
         tls_on_connect: Option<bool> = None => row(10, OptionalSwitch, Security).level(2);

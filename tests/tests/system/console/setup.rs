@@ -174,10 +174,9 @@ fn a_stored_secret_stays_with_its_host(site: &Site) {
 
     let unchecked =
         [("name", "default"), ("set.tls", "required"), ("tls_ca", ""), ("secret", SECRET), ("step", "review")];
-    let review = site.admin.post("/change/edit-route", &unchecked);
-    assert_eq!(review.has(200, &["Relaying was not tried"]).all("(certificate is not checked)").len(), 1);
+    site.admin.post("/change/edit-route", &unchecked).has(200, &["Relaying was not tried"]);
 
-    let mistyped = [("name", "default"), ("secret", SECRET), ("try", "a@b@partner.example"), ("step", "review")];
+    let mistyped = [("name", "default"), ("secret", "another"), ("try", "a@b@partner.example"), ("step", "review")];
     site.admin.post("/change/edit-route", &mistyped).has(200, &["The change is not tested", "a@b@partner.example"]);
 
     let new_secret = [("name", "default"), ("secret", "mistyped"), ("step", "review")];

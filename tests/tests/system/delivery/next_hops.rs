@@ -270,13 +270,13 @@ fn aiosmtpd_takes_messages_with_tls_and_login() {
     assert!(shown.contains("relay") && !shown.contains("horse"), "the password is never shown: {shown}");
     // A smart host without PLAIN gets the name and the password one after the other.
     let asks = Hop::aiosmtpd(python, &dir("asks"), &[&tls[..], &login, &["--exclude-mechanism", "PLAIN"]].concat());
-    cluster.ctl.ok(&["route", "set", "login.example", "--to", &asks.addr.to_string()]);
+    cluster.ctl.ok(&[&second[..], &["--to", &asks.addr.to_string()]].concat());
     send(&cluster, "asked", "somebody@login.example");
     let message = until(DEADLINE, "the message", || message_in(&dir("asks"), "message asked"));
     assert!(message.contains("X-Login: relay by LOGIN\n"), "{message}");
     // With SCRAM, the smart host never receives the password and proves that it has it, too.
     let proves = Hop::aiosmtpd(python, &dir("proves"), &[&tls[..], &login, &["--scram"]].concat());
-    cluster.ctl.ok(&["route", "set", "login.example", "--to", &proves.addr.to_string()]);
+    cluster.ctl.ok(&[&second[..], &["--to", &proves.addr.to_string()]].concat());
     send(&cluster, "proven", "somebody@login.example");
     let message = until(DEADLINE, "the message", || message_in(&dir("proves"), "message proven"));
     assert!(message.contains("X-Login: relay by SCRAM-SHA-256\n"), "{message}");

@@ -203,7 +203,6 @@ fn refusals_of_the_provider_are_explained() {
     let password = cloud.cluster.path().join("secret").display().to_string();
     let login = format!("firewall.example --auth-user scan --auth-password-file {password}");
     for (change, warning) in [
-        ("cloud.example --tls required --tls-ca-file=".to_owned(), "whose certificate is not checked: --tls verified"),
         ("firewall.example --to 127.0.0.1:587 --tls-on-connect yes".to_owned(), "port 587 usually expects STARTTLS"),
         (format!("{login} --tls-on-connect no --tls off"), "a password is never sent without TLS"),
     ] {
@@ -243,7 +242,9 @@ fn other_secrets_are_used_as_they_are() {
     let ends = cloud.cluster.ctl.json(&["route", "show", "cloud.example"])["oauth_secret_expires_at"].clone();
     assert_eq!(ends, "", "a refresh token does not");
     let proxy = HttpProxy::start();
-    cloud.set(&["--oauth-proxy", &proxy.addr()]);
+    cloud.set(&["--oauth-proxy", &proxy.addr(), "--oauth-secret-file", dir.join("user.json").to_str().unwrap()]);
+    let url = cloud.cluster.ctl.json(&["route", "show", "cloud.example"])["oauth_token_url"].clone();
+    assert_eq!(url, cloud.endpoint.url(), "the same secret keeps its token endpoint");
     assert!(cloud.test()["connected"].as_str().unwrap().contains("logged in"));
     let target = cloud.endpoint.url().replace("https://", "").split('/').next().unwrap().to_owned();
     assert_eq!(proxy.targets(), [target]);
@@ -313,7 +314,8 @@ fn tls_begins_by_port_or_by_setting() {
 
     // On port 465 the setting is not needed, not even for a server that uses STARTTLS there, such as Exchange.
     let at_465 = SubmissionServer::start("127.0.0.1:465".parse().unwrap(), &cloud.tls, &cloud.endpoint);
-    cloud.set(&["--to", "127.0.0.1:465", "--tls-on-connect", ""]);
+    let secret = cloud.cluster.path().join("secret").display().to_string();
+    cloud.set(&["--to", "127.0.0.1:465", "--tls-on-connect", "", "--oauth-secret-file", &secret]);
     for manners in [implicit, Manners::default()] {
         at_465.behave(manners);
         assert!(connected(), "{}", verdict());
@@ -383,7 +385,7 @@ fn an_empty_trust_store_is_named() {
         for (node, expected) in [(0, [1, 0]), (1, [0, 1])] {
             let tested = cloud.cluster.own_ctl(node).json(&["route", "test", recipient, "--connect"]);
             let count = |advice| tested["verdict"].as_str().unwrap().matches(advice).count();
-            assert_eq!(["install the package ca-certificates", "if a firewall"].map(count), expected, "{tested}");
+            assert_eq!(["install the package ca-certificates", "a firewall"].map(count), expected, "{tested}");
         }
     }
     let warnings = cloud.cluster.ctl.json(&["status"])["warnings"].to_string();
@@ -401,7 +403,15 @@ fn a_proxy_gets_its_login() {
     let verdict = || cloud.test()["verdict"].as_str().unwrap().to_owned();
 
     // The advice works for a route that names the proxy itself.
-    cloud.set(&["--oauth-proxy", &format!("http://{}/", proxy.addr()), "--glitch-retry-interval", "2s"]);
+    let secret = cloud.cluster.path().join("secret").display().to_string();
+    cloud.set(&[
+        "--oauth-proxy",
+        &format!("http://{}/", proxy.addr()),
+        "--oauth-secret-file",
+        &secret,
+        "--glitch-retry-interval",
+        "2s",
+    ]);
     cloud.send(1, "before the login");
     let said = verdict();
     let (_, command) = said.split_once("it needs a login: posthousectl ").expect(&said);

@@ -83,7 +83,7 @@ fn a_refused_password_is_tried_once(cluster: &mut TestCluster) {
     std::fs::write(&file, "wrong\n").unwrap();
     let login = ["--auth-user", "scan", "--auth-password-file", file.to_str().unwrap()];
     let retries = ["--glitch-retry-interval", "1s", "--transient-failure-retry-interval", "1s"];
-    cluster.ctl.ok(&[&["route", "add", "login.example", "--to", &to][..], &login, &retries].concat());
+    cluster.ctl.ok(&[&["route", "add", "login.example", "--to", &to, "--tls", "opportunistic"][..], &login, &retries].concat());
     (0..5).for_each(|index| send(cluster, &format!("login-{index}"), "a@login.example"));
     // An address that failed otherwise is tried again after five seconds.
     let waiting = until(SOON, "the messages were tried for seven seconds", || {

@@ -164,7 +164,8 @@ fn a_login_counts_wherever_it_is(cluster: &TestCluster) {
 fn receivers_are_tested_and_exported(cluster: &TestCluster) {
     let (ctl, chat) = (&cluster.ctl, chat(cluster));
     let proxy = HttpProxy::start();
-    ctl.says(&format!("alert set ops --proxy {}", proxy.addr()), 0, &[]);
+    let url = file(cluster, "url", &chat.url());
+    ctl.says(&format!("alert set ops --proxy {} --url-file {url}", proxy.addr()), 0, &[]);
     ctl.says("alert test ops", 0, &["n1", "n2", "n3"]);
     assert!(chat.alerts("", "test").len() == 3 && proxy.targets().len() >= 3);
 

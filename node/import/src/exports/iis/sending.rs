@@ -23,6 +23,13 @@ struct Delivery {
     requires_tls: bool,
 }
 
+impl Delivery {
+    /// The TLS mode of its route.
+    fn tls(&self) -> &'static str {
+        if self.requires_tls { "required" } else { "opportunistic" }
+    }
+}
+
 /// Adds the default route: that of the first virtual server that has a connector here. Where another one differs, its
 /// route is left as a task. Each server comes with the name of its connector.
 ///
@@ -47,8 +54,8 @@ pub(in crate::exports) fn sending(
         let Some(name) = connector.as_deref() else { continue };
         let mut command = command!("posthousectl route add * --name", name, "--connectors", name);
         command = if hosts.is_empty() { command.words("--mx") } else { command.option("--to", [hosts]) };
-        if own.requires_tls {
-            command = command.words("--tls required");
+        if own.requires_tls || !own.user.is_empty() {
+            command = command.option("--tls", [own.tls()]);
         }
         if !own.user.is_empty() {
             command = command.option("--auth-user", [&own.user]).words("--auth-password-file FILE");
@@ -63,9 +70,7 @@ pub(in crate::exports) fn sending(
     if !usual.user.is_empty() {
         routes.login("smart host", &usual.user, &mut keys, findings);
     }
-    if usual.requires_tls {
-        keys.push(("tls".to_owned(), "required".into()));
-    }
+    keys.push(("tls".to_owned(), usual.tls().into()));
     routes
         .add("default", &["*".to_owned()], keys)
         .map_err(|failure| failure.in_file(&first.place, "correct the value").with_code(code::IMPORT))

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use posthouse_client::InputError;
+use posthouse_policy::advice::command;
 
 use super::file::{Entry, Parameters, Table, words};
 use crate::exports::findings::Findings;
@@ -64,6 +65,30 @@ pub(super) struct Login {
 const ANY: &str = "every next hop";
 const MAPS: &str = "smtp_sasl_password_maps";
 
+/// `--tls` of every route.
+///
+/// # Errors
+/// When a value is not valid.
+pub(super) fn tls_mode(server: &Parameters) -> Result<&'static str, InputError> {
+    let level = server.text("smtp_tls_security_level")?.to_ascii_lowercase();
+    Ok(match level.as_str() {
+        // postconf(5): the older parameter also checks the certificate.
+        "" if server.is_on("smtp_enforce_tls")? => {
+            if server.is_on("smtp_tls_enforce_peername")? {
+                "verified"
+            } else {
+                "required"
+            }
+        }
+        "encrypt" => "required",
+        "verify" | "secure" | "dane-only" | "fingerprint" => "verified",
+        "" | "none" | "may" | "dane" if server.is_on("smtp_tls_wrappermode")? => "required",
+        "none" => "off",
+        "" | "may" | "dane" => "opportunistic",
+        _ => return Err(server.unknown_value("smtp_tls_security_level", "none, may, encrypt, dane, verify or secure")),
+    })
+}
+
 /// The logins at next hops.
 #[derive(Debug)]
 pub(super) struct Logins {
@@ -94,7 +119,11 @@ impl Logins {
             }
         }
         if is_on && (users.is_empty() || !is_complete) {
-            let command = "posthousectl route set default --auth-user NAME --auth-password-file FILE";
+            let command = command!(
+                "posthousectl route set default --tls",
+                tls_mode(server)?,
+                "--auth-user NAME --auth-password-file FILE"
+            );
             findings.leave("the login at the smart host", command);
         }
         Ok(Self { users, is_on, is_by_sender: server.is_on("smtp_sender_dependent_authentication")? })

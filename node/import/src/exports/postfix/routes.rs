@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::classes::Region;
 use super::file::Parameters;
-use super::next_hops::{Host, Login, Logins, next_hops};
+use super::next_hops::{Host, Login, Logins, next_hops, tls_mode};
 use super::transports::{Delivery, Destination, Destinations, Plan, Way};
 use crate::configuration::imported::Keys;
 use crate::exports::findings::Findings;
@@ -110,10 +110,10 @@ struct Writer<'a> {
 impl<'a> Writer<'a> {
     fn new(server: &'a Parameters, logins: &'a Logins, findings: &'a mut Findings) -> Result<Self, InputError> {
         let is_tls_on_connect = server.is_on("smtp_tls_wrappermode")?;
-        let tls = match tls(server, findings)? {
-            "off" | "opportunistic" if is_tls_on_connect => "required",
-            tls => tls,
-        };
+        let tls = tls_mode(server)?;
+        if tls == "verified" {
+            name_other_checks(server, findings)?;
+        }
         let mut common = Keys::from([("tls".to_owned(), tls.into())]);
         for (theirs, unit, ours) in TIMES.into_iter().filter(|(name, ..)| server.changed().any(|(set, _)| set == *name))
         {
@@ -213,35 +213,18 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// `--tls` of every route.
-fn tls(server: &Parameters, findings: &mut Findings) -> Result<&'static str, InputError> {
+/// Names what Postfix checks a certificate with, and a route does not.
+fn name_other_checks(server: &Parameters, findings: &mut Findings) -> Result<(), InputError> {
     let level = server.text("smtp_tls_security_level")?.to_ascii_lowercase();
-    let tls = match level.as_str() {
-        // postconf(5): the older parameter also checks the certificate.
-        "" if server.is_on("smtp_enforce_tls")? => {
-            if server.is_on("smtp_tls_enforce_peername")? {
-                "verified"
-            } else {
-                "required"
-            }
-        }
-        "encrypt" => "required",
-        "verify" | "secure" => "verified",
-        "dane-only" | "fingerprint" => {
-            let why = "routes check the certificate by its authority and name instead";
-            findings.lose(&server.file, format!("smtp_tls_security_level = {level}"), why);
-            "verified"
-        }
-        "none" => "off",
-        "" | "may" | "dane" => "opportunistic",
-        _ => return Err(server.unknown_value("smtp_tls_security_level", "none, may, encrypt, dane, verify or secure")),
-    };
-    for name in ["smtp_tls_CAfile", "smtp_tls_CApath"].into_iter().filter(|name| tls == "verified" && server.has(name))
-    {
+    if matches!(level.as_str(), "dane-only" | "fingerprint") {
+        let why = "routes check the certificate by its authority and name instead";
+        findings.lose(&server.file, format!("smtp_tls_security_level = {level}"), why);
+    }
+    for name in ["smtp_tls_CAfile", "smtp_tls_CApath"].into_iter().filter(|name| server.has(name)) {
         let what = format!("the authorities of {name} = {}, unless the nodes trust them", server.written(name));
         findings.leave(what, "posthousectl route set NAME --tls-ca-file FILE");
     }
-    Ok(tls)
+    Ok(())
 }
 
 /// A time of Postfix, such as `4h`.
