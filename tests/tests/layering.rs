@@ -54,7 +54,7 @@ const IMPORTS: &[(&str, Layers)] = &[
             ("connector", &["address", "advice", "setting"]),
             ("credential", &["connector", "secret", "setting"]),
             ("limits", &["connector", "credential"]),
-            ("route", &["connector", "secret", "setting"]),
+            ("route", &["advice", "connector", "secret", "setting"]),
             ("shadow", &["connector", "state"]),
             ("state", &["address", "advice", "connector", "credential", "health", "route", "secret", "setting"]),
         ],

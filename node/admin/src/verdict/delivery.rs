@@ -234,6 +234,10 @@ impl<'a> Route<'a> {
             .option("--connector", route.connectors.first());
         let risk =
             risk.remedy("", command!("posthousectl route show", self.name)).remedy("with one of its recipients", test);
+        let refuses_certificate = self.nodes.iter().any(|one| FailedAttempt(&one.flow.error).refused_a_certificate());
+        if refuses_certificate && let Some((save, pin)) = route.save_command().zip(route.pin_command()) {
+            return risk.remedy("if its certificate is self-signed, save it", save).remedy("and then pin it", pin);
+        }
         let option = match &route.auth {
             None => return risk,
             Some(auth) if auth.oauth.is_some() => "--oauth-secret-file",

@@ -1,7 +1,7 @@
 //! The verdict on what three members have counted. No known cause helps it here.
 #![allow(clippy::unwrap_used)]
 
-use posthouse_policy::route::SendConnector;
+use posthouse_policy::route::{SendConnector, SendTls};
 use posthouse_policy::state::{ClusterState, Versioned};
 
 use super::*;
@@ -80,6 +80,22 @@ fn the_offered_test_takes_the_route_that_waits() {
     let state = ClusterState { routes, ..ClusterState::default() };
     let words = judged_in(&state, vec![by_hub(due("a", 60))], Vec::new(), Vec::new()).found[0].to_string();
     assert!(words.contains("route test ADDRESS --connect --sender SENDER --connector scanners"), "{words}");
+}
+
+#[test]
+fn only_a_refused_certificate_is_offered_for_a_pin() {
+    let smart_hosts = vec![HUB.parse().unwrap()];
+    let out = SendConnector { smart_hosts, tls: SendTls::Verified, ..SendConnector::new("out") };
+    let routes = Arc::new([("out".to_owned(), Versioned { revision: 1, value: Arc::new(out) })].into());
+    let state = ClusterState { routes, ..ClusterState::default() };
+    let refused = "TLS handshake failed: its certificate is not from a trusted authority";
+    for (cause, is_offered) in [(refused, true), ("connection refused", false), (&format!("421 {refused}"), false)] {
+        let flow = v1::RouteFlow { error: format!("{HUB} [10.0.0.7]: {cause}"), ..due("a", 60) };
+        let words = judged_in(&state, vec![by_hub(flow)], Vec::new(), Vec::new()).found[0].to_string();
+        for command in ["-connect hub.example:25", "route set out --tls-ca-file smart-host.pem"] {
+            assert_eq!(words.contains(command), is_offered, "{words}");
+        }
+    }
 }
 
 #[test]

@@ -38,8 +38,6 @@ pub struct NoConnection {
     /// A next hop that serves other connections of ours refused one more (421). The message can use those, or a new one
     /// soon.
     pub busy: bool,
-    /// The certificate of a next hop is not from a trusted authority.
-    pub is_untrusted: bool,
     /// The furthest stage at which a next hop failed.
     pub stage: ConnectStage,
 }
@@ -219,8 +217,12 @@ impl Outbound {
             let text = FailedAttempt::write_one(&first.label, &first.reply);
             return Err(no_login(next_hop, local_error(7, 8, text)));
         }
-        let is_untrusted = errors.iter().any(|one| one.reply.fault == Some(ConnectFault::UntrustedCertificate));
-        Err(NoConnection { next_hop, reply: resolve::none_usable(route, &errors), cause, busy, is_untrusted, stage })
+        let mut reply = resolve::none_usable(route, &errors);
+        let faults: Vec<ConnectFault> = errors.iter().filter_map(|one| one.reply.fault).collect();
+        if let Some(advice) = self.tls.advice(route, &faults) {
+            reply = Reply::new(451, reply.enhanced, FailedAttempt::write_advice(&reply.reason(), &advice));
+        }
+        Err(NoConnection { next_hop, reply, cause, busy, stage })
     }
 
     /// `later` follow `hop` in its group. `has_more`: other next hops follow these.
@@ -600,7 +602,7 @@ fn join_replies(tls: &Reply, clear: &Reply) -> Reply {
 fn no_login(next_hop: String, reply: Reply) -> NoConnection {
     let quoted = local_error(7, 0, "the relay cannot log in to its smart host".to_owned());
     let cause = Some(Unreachable { label: next_hop.clone(), reply: quoted, lasting: false });
-    NoConnection { next_hop, reply, cause, busy: false, is_untrusted: false, stage: ConnectStage::Login }
+    NoConnection { next_hop, reply, cause, busy: false, stage: ConnectStage::Login }
 }
 
 /// A temporary error of this node's configuration.

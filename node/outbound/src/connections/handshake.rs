@@ -67,9 +67,7 @@ pub(crate) fn certificate_fault(error: &CertificateError) -> HandshakeFault {
         _ if is("UnsupportedSignatureAlgorithm") => {
             other("its certificate is signed with SHA-1, or another unsupported algorithm")
         }
-        _ if is("CaUsedAsEndEntity") => other(
-            "its certificate is that of a CA, as many self-signed ones are; --tls-ca-file with this very certificate trusts it",
-        ),
+        _ if is("CaUsedAsEndEntity") => other("its certificate is that of a CA, as many self-signed ones are"),
         _ if is("UnsupportedCertVersion") => other("its certificate has the outdated X.509 version 1"),
         _ => HandshakeFault::Certificate(format!("its certificate is not accepted: {error}")),
     }

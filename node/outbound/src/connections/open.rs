@@ -163,7 +163,13 @@ impl Connection {
             }
             Ok(Err(error)) => {
                 let cause = handshake_fault(&error);
-                let fault = (cause == HandshakeFault::Untrusted).then_some(ConnectFault::UntrustedCertificate);
+                let fault = match cause {
+                    HandshakeFault::Untrusted => Some(ConnectFault::UntrustedCertificate),
+                    HandshakeFault::OtherNames | HandshakeFault::Certificate(_) => {
+                        Some(ConnectFault::InvalidCertificate)
+                    }
+                    HandshakeFault::Closed | HandshakeFault::Other(_) => None,
+                };
                 let reply = tls_error(format!("TLS handshake failed: {cause}"));
                 return Err(OpenError::Handshake(Reply { fault, ..reply }));
             }

@@ -4,8 +4,9 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use posthouse_policy::route::{SendConnector, SendTls};
+use posthouse_policy::route::{PINNED_FILE, SendConnector, SendTls};
 use posthouse_runtime::certificate_rule::{CertificateRule, ServerChain, client_config};
+use posthouse_smtp::mail::ConnectFault;
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -13,10 +14,10 @@ use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 
-use super::connect::NoConnection;
-
 const NO_AUTHORITIES: &str =
     "the trust store of the node's machine is empty: install the package ca-certificates, and restart the node";
+const OWN_AUTHORITY: &str =
+    "if your own CA or a firewall that inspects TLS has signed it, name that CA with --tls-ca-file";
 /// Configurations kept at most. Then all are dropped and built again when needed.
 const KEPT_MAX: usize = 64;
 
@@ -49,11 +50,18 @@ impl TlsConfigs {
         Self { unverified, roots: Arc::new(roots), built: Mutex::new(HashMap::new()), lacks_authorities: false }
     }
 
-    /// What to do if `route` has no connection because of a smart host's unknown authority.
-    #[must_use]
-    pub fn advice(&self, route: &SendConnector, none: &NoConnection) -> Option<&'static str> {
-        none.is_untrusted
-            .then(|| self.trust_advice(route, "if a firewall inspects TLS, name its CA with --tls-ca-file"))
+    /// What to do if `route` has no connection, and a refused certificate is among the `faults` of its next hops.
+    pub(crate) fn advice(&self, route: &SendConnector, faults: &[ConnectFault]) -> Option<String> {
+        let is_untrusted = faults.contains(&ConnectFault::UntrustedCertificate);
+        if !is_untrusted && !faults.contains(&ConnectFault::InvalidCertificate) {
+            return None;
+        }
+        let authority = is_untrusted.then(|| self.trust_advice(route, OWN_AUTHORITY).to_owned());
+        let pin = route.save_command().map(|save| match route.pin_command() {
+            Some(pin) => format!("if it is self-signed, pin it: {save} && {pin}"),
+            None => format!("if it is self-signed, add --tls-ca-file {PINNED_FILE} after: {save}"),
+        });
+        authority.into_iter().chain(pin).reduce(|first, second| format!("{first}; {second}"))
     }
 
     /// The advice for a server with an unknown authority: `usual`, unless the machine knows no authority at all.

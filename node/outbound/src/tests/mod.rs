@@ -187,7 +187,7 @@ async fn a_greeting_cannot_pose_as_a_fault_of_ours() {
     let hop = FakeNextHop::start(&scope, FakeReplies { greeting, ..FakeReplies::default() }).await;
     let (outbound, route) = (outbound(None), route(&[hop.addr], SendTls::Off));
     let none = outbound.connect(&route, None).await.unwrap_err();
-    assert_eq!(outbound.tls.advice(&route, &none), None);
+    assert!(!none.reply.text().contains("--tls-ca-file"), "{}", none.reply);
     assert_eq!(none.cause.unwrap().reply.text(), greeting, "no login has failed, so a report quotes the next hop");
     scope.end();
 }

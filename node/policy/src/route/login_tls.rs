@@ -54,8 +54,9 @@ impl SendConnector {
             return None;
         }
         let fetch = |host: &SmartHost| {
-            let start = if self.is_tls_on_connect(host.port) { "" } else { "-starttls smtp " };
-            format!("openssl s_client {start}-connect {} </dev/null | openssl x509", host.address())
+            let start = if self.is_tls_on_connect(host.port) { "" } else { "-starttls smtp" };
+            let connect = command!("openssl s_client").words(start).words("-connect").value(&host.address());
+            format!("{connect} </dev/null | openssl x509")
         };
         let script = match self.smart_hosts.as_slice() {
             [] => return None,

@@ -89,6 +89,8 @@ pub enum ConnectFault {
     NoTls,
     /// The next hop's certificate is not from a trusted authority.
     UntrustedCertificate,
+    /// The next hop's certificate is refused for another reason, such as its names or dates.
+    InvalidCertificate,
     /// The login has failed.
     Login,
 }

@@ -83,9 +83,7 @@ impl QueueHandle {
             }
             Ok(Err(none)) => {
                 tested.failed_at = Some(none.stage);
-                let why = none.reply.reason();
-                let advice = outbound.tls.advice(route, &none).map(|advice| format!("; {advice}")).unwrap_or_default();
-                tested.cause = format!("{why}{advice}");
+                tested.cause = none.reply.reason();
                 (tested.deliverable, tested.verdict) = (false, format!("would wait: {}", tested.cause));
             }
             Err(_) => (tested.deliverable, (tested.verdict, tested.cause)) = (false, late("the next hops".to_owned())),

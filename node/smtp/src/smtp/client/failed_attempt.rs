@@ -59,6 +59,8 @@ const MAY_HAVE_IT: &str = " (possible duplicate)";
 const NOT_SMTP: &str = "next hop does not speak SMTP: ";
 const INSTEAD_OF: &str = " instead of ";
 const NO_ROUTE: &str = "no route for domain ";
+/// The words for each fault of a certificate begin like this.
+const CERTIFICATE_REFUSED: &str = "TLS handshake failed: its certificate ";
 const AWAITS_QUORUM: &str = "waits for the quorum";
 /// Between two next hops, and between a reason and its details.
 const SEPARATOR: &str = "; ";
@@ -77,6 +79,12 @@ impl<'a> FailedAttempt<'a> {
     pub fn write_list(tried: impl IntoIterator<Item = (&'a str, &'a Reply)>) -> String {
         let listed = |(next_hop, reply)| Self::write_one(next_hop, reply).chars().take(LISTED_CHARS_MAX).collect();
         tried.into_iter().map(listed).collect::<Vec<String>>().join(SEPARATOR)
+    }
+
+    /// A `line` with advice for the administrator after it.
+    #[must_use]
+    pub fn write_advice(line: &str, advice: &str) -> String {
+        format!("{line}{SEPARATOR}{advice}")
     }
 
     /// The line for a refusal that is not about the message: what it means, and then the reply or the next step.
@@ -100,6 +108,12 @@ impl<'a> FailedAttempt<'a> {
     #[must_use]
     pub fn was_cut_off(self) -> bool {
         split_code(self.0).is_some_and(|(code, _)| code.0 == 421)
+    }
+
+    /// Whether we refused the certificate of a next hop.
+    #[must_use]
+    pub fn refused_a_certificate(self) -> bool {
+        self.hops().any(|hop| matches!(hop.cause, Cause::Other(words) if words.starts_with(CERTIFICATE_REFUSED)))
     }
 
     /// Whether the connection broke, went silent or was garbled in `phase`.
