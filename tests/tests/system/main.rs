@@ -6,6 +6,7 @@ mod delivery;
 mod durability;
 mod front;
 mod installed;
+mod interfaces;
 mod moving_in;
 mod operations;
 mod receiving;

@@ -147,7 +147,7 @@ pub(super) fn last_change(ctl: &Ctl) -> u64 {
 }
 
 /// The fields that a browser sends with a form in which nothing was touched.
-pub(super) fn untouched(page: &Page) -> Vec<(String, String)> {
+pub(crate) fn untouched(page: &Page) -> Vec<(String, String)> {
     let controls = page.all("(?s)(<input [^>]*name=\"[^>]*>|<select .*?</select>|<textarea .*?</textarea>)");
     let field = |control: &String| {
         let part = |from: &str, to: &str| Some(control.split_once(from)?.1.split_once(to)?.0.to_owned());
@@ -168,6 +168,6 @@ pub(super) fn untouched(page: &Page) -> Vec<(String, String)> {
     controls.iter().filter(is_sent).map(field).filter(|(name, _)| name != "q").collect()
 }
 
-pub(super) fn borrowed(fields: &[(String, String)]) -> Vec<(&str, &str)> {
+pub(crate) fn borrowed(fields: &[(String, String)]) -> Vec<(&str, &str)> {
     fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }
