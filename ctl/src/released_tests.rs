@@ -8,6 +8,8 @@ use crate::cli;
 
 /// A line: the command, its arguments in brackets, its flags. A line without a command has the global options.
 const COMMANDS: &str = include_str!("../../tests/released/0.5.0/posthousectl.txt");
+/// Commands that have lost a flag. Each needs its step under "Before you upgrade" in the changelog.
+const REMOVED: [(&str, &str); 1] = [("route forget ", "recipient")];
 
 fn has_flag(command: &Command, name: &str) -> bool {
     command
@@ -25,7 +27,8 @@ fn released_commands_are_accepted() {
             command.find_subcommand(word).unwrap_or_else(|| panic!("no command {word:?}: {line}"))
         });
         for flag in line.split_whitespace().filter_map(|word| word.strip_prefix("--")) {
-            assert!(has_flag(command, flag), "no flag --{flag}: {line}");
+            let is_removed = REMOVED.iter().any(|(start, removed)| line.starts_with(start) && *removed == flag);
+            assert!(is_removed || has_flag(command, flag), "no flag --{flag}: {line}");
         }
         // The values of flags that were required are in brackets too.
         let arguments =

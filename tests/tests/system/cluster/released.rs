@@ -89,6 +89,7 @@ fn data_of_0_5_0_opens_whole() {
     cluster.logs_in("mfp", "Kept.Directory.Password.1");
     cluster.user_and_token_are_viewers();
     cluster.exported_files_differ_only_in_two_defaults();
+    cluster.line_feeds_are_repaired_before_level_6();
     cluster.offers_what_it_did();
     until(START, "the alert that n1 has sent without a leader ends", || alerts.alerts("no_leader:n1", "ended").pop());
 
@@ -277,6 +278,16 @@ impl Released {
         }
         let words: Vec<&str> = name.split('_').map(|word| if word == "1h" { "30000d" } else { word }).collect();
         assert_kept(&self.ctl.json(&words), &then, name, self.under.is_empty());
+    }
+
+    /// The nodes of 0.5.0 cannot store these settings, and a stored connector needs none to repair line ends.
+    fn line_feeds_are_repaired_before_level_6(&self) {
+        for setting in ["--bare-linefeed-rejection-enabled true", "--connection-timeout 10m"] {
+            self.ctl.says(&format!("connector set printers {setting}"), 1, &["cluster upgrade finish"]);
+        }
+        let mut wire = Wire::greeted("127.0.0.1", SUBMISSION).unwrap();
+        wire.send("EHLO script.example\n").unwrap();
+        wire.expect("250").unwrap();
     }
 
     fn both_passwords_log_in(&self) {

@@ -8,7 +8,7 @@ use posthouse_tests::clients::visitor::{Page, Visitor};
 use serde_json::Value;
 
 use super::released::Released;
-use super::released_breaks::is_break;
+use super::released_breaks::{is_break, is_removed};
 use super::released_output::assert_columns;
 
 impl Released {
@@ -34,8 +34,9 @@ impl Released {
             let name = words.next().unwrap();
             let page = self.call(name, r#"{"no_such_field":1}"#);
             page.has(400, &["unknown field `no_such_field`"]);
-            words
-                .for_each(|field| assert!(page.body.contains(&format!("`{field}`")), "{name}: {field}: {}", page.body));
+            for field in words.filter(|field| !is_removed(name, field)) {
+                assert!(page.body.contains(&format!("`{field}`")), "{name}: {field}: {}", page.body);
+            }
         }
     }
 
@@ -86,7 +87,7 @@ fn assert_described(now: &Value, then: &Value, place: &str) {
             assert!(now.is_object(), "{place} is gone");
             for (name, then) in fields {
                 let is_sentence = then.is_string() && ["description", "summary"].contains(&name.as_str());
-                if !is_sentence && !is_break(name) {
+                if !is_sentence && !is_break(name) && !is_removed(place, name) {
                     assert_described(&now[name], then, &format!("{place}/{name}"));
                 }
             }
