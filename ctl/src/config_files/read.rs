@@ -396,7 +396,8 @@ impl Files {
     fn read_ranges(&mut self, source: &Source<'_>, texts: &[(usize, String)]) -> Result<Vec<RemoteIpRange>, Failure> {
         let items: Vec<&String> = texts.iter().map(|(_, text)| text).collect();
         let parsed = range_list::items(&items).map_err(|(index, cause)| {
-            source.wrong(texts[index].0, "this is not a range", cause, "write an address, first-last or CIDR")
+            let fix = "write an address, first-last or CIDR";
+            source.wrong(texts[index].0, "this is not a range", cause, fix).with_code(code::RANGE_INVALID)
         })?;
         for ((at, text), parsed) in texts.iter().zip(&parsed) {
             let warning = range_list::host_bits_warning(text, *parsed);

@@ -6,9 +6,10 @@ use jiff::Timestamp;
 use maud::html;
 use posthouse_client::shortcuts::Template;
 use posthouse_client::words::{Tone, is_any};
-use posthouse_client::{parse, range_list};
+use posthouse_client::{InputError, parse, range_list};
 use posthouse_policy::advice::WarningKind;
 use posthouse_policy::state::Task;
+use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_proto::v1::configuration_change::Change;
@@ -128,8 +129,9 @@ fn adding(
 
 /// The ranges of a pasted list.
 pub(super) fn pasted(visit: &Visit) -> Result<Vec<String>, Failure> {
+    let what = "the list of addresses is not valid";
     range_list::parse(&visit.params.needed("ranges")?)
-        .map_err(|cause| Failure::invalid("the list of addresses is not valid", cause))
+        .map_err(|cause| InputError::new(Exit::Invalid, code::RANGE_INVALID, what, cause, "").into())
 }
 
 pub(super) async fn add_form(visit: &Visit) -> Result<Form, Failure> {
