@@ -86,7 +86,8 @@ pub(super) fn read(path: &Path, domain: Option<&str>, connector: &str, flags: &S
     }
     names.left_out.iter().for_each(|(line, why)| output::note(&format!("left out  {file}:{line}: {why}")));
     if rules.is_empty() {
-        let (what, fix) = (format!("{file} has no alias with an address"), "name the domain of users: --domain DOMAIN");
+        let what = format!("{file} has no alias with an address");
+        let fix = "give each alias an address or a user as its target";
         return Err(Failure::new(Exit::Invalid, code::FILE, what, "nothing was changed", fix));
     }
     Ok(rules)
@@ -151,7 +152,10 @@ impl<'a> Names<'a> {
                     continue;
                 }
                 (None, Some(domain)) => Ok(format!("{}@{domain}", value.trim_start_matches('\\'))),
-                (None, None) => Err(format!("{value} is a user of the old machine; --domain makes it an address")),
+                (None, None) => {
+                    let cause = format!("{value} is a user of the old machine; --domain DOMAIN makes it an address");
+                    return Err((line.line, cause));
+                }
             };
             match address {
                 Err(why) => _ = self.left_out.insert((line.line, why)),

@@ -149,6 +149,7 @@ fn bad_input_changes_nothing(cluster: &TestCluster) {
         ("alias add a@corp.example --to b@corp.example --connector lost".to_owned(), "lost"),
         ("alias add 'ro*t' --to b@corp.example".to_owned(), "ro*t"),
         (format!("alias add --from-file {damaged}"), "damaged:2"),
+        (format!("alias add --from-file {}", file(cluster, "users", "abuse: anna, ops@corp.example\n")), "--domain"),
         (format!("alias add --from-file {}", file(cluster, "quoted", "\"J Doe\": a@corp.example\n")), "is no pattern"),
     ] {
         let (code, said) = ctl.line(&line);
