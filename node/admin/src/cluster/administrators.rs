@@ -21,6 +21,9 @@ use crate::problem::{internal, not_found, reject};
 use crate::rights::{Actor, NAME_CHARS_MAX, is_administrator_name};
 use crate::write::write;
 
+/// Of a new API token whose request names no end.
+const TOKEN_LIFETIME_SECS: u64 = 365 * 24 * 3600;
+
 fn role(text: &str) -> Result<AdministratorRole, Status> {
     AdministratorRole::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| {
         reject("PH-USER-004", "the role is not valid", format!("\"{text}\" is not viewer, helpdesk, operator or admin"))
@@ -77,7 +80,8 @@ pub(crate) async fn put(
     // The provider may be gone, and the person have a certificate.
     administrator.has_lost_role &= request.disabled != Some(false);
     administrator.disabled = request.disabled.unwrap_or(administrator.disabled);
-    match request.expires_in_secs {
+    let is_new_token = request.create && request.new_token && !request.new_certificate;
+    match request.expires_in_secs.or_else(|| is_new_token.then_some(TOKEN_LIFETIME_SECS)) {
         None => {}
         Some(0) => administrator.expires_at_ms = None,
         Some(secs) => {

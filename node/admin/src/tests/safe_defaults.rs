@@ -59,3 +59,18 @@ async fn a_truncated_list_of_ranges_removes_none() {
     grpc(&admin, "PutConnector", &with(&ranges[..2])).await.unwrap();
     member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_expires_unless_its_request_says_never() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Member::start(dir.path()).await;
+    let admin = member.admit("anna", Admin, false, "").await;
+
+    for (name, lifetime, days) in [("short", Value::Null, Some(365)), ("lasting", json!(0), None)] {
+        let request = json!({"name": name, "create": true, "new_token": true, "expires_in_secs": lifetime});
+        grpc(&admin, "PutAdministrator", &request).await.unwrap();
+        let token = member.context.view().state.administrators.get(name).unwrap().value.clone();
+        assert_eq!(token.expires_at_ms.map(|at_ms| (at_ms - token.created_at_ms) / 86_400_000), days, "{name}");
+    }
+    member.stop().await;
+}
