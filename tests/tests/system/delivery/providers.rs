@@ -160,15 +160,18 @@ fn quotas_and_wrong_senders_lose_nothing() {
     for (line, expected) in [
         ("EHLO device.example", "250"),
         ("MAIL FROM:<scan@corp.example> SIZE=20001", "250"),
-        ("RCPT TO:<a@quota.example>", "552 5.3.4 Message size exceeds fixed maximum message size of the next hop"),
-        ("RSET", "250"),
-        ("MAIL FROM:<scan@corp.example> SIZE=20000", "250"),
         ("RCPT TO:<a@quota.example>", "250"),
-        ("RSET", "250"),
+        ("DATA", "552 5.3.4 Message size exceeds fixed maximum message size of the next hop"),
+        // The limit of one route does not keep the message from the recipients of another route.
+        ("MAIL FROM:<scan@corp.example> SIZE=20001", "250"),
+        ("RCPT TO:<a@quota.example>", "250"),
+        ("RCPT TO:<a@partner.example>", "250"),
+        ("DATA", "354"),
     ] {
         let reply = dialog.command(line).unwrap();
         assert!(reply.starts_with(expected), "{line}: {reply}");
     }
+    drop(dialog);
     // Only the first node has sent anything there, and every node can tell.
     let explain = |size| {
         let ip = ["--node", "n2", "explain", "ip", "127.0.31.7", "--from", "scan@corp.example"];
@@ -189,7 +192,7 @@ fn quotas_and_wrong_senders_lose_nothing() {
     cluster.ctl.ok(&["route", "remove", "default"]);
     send(node, "scan@corp.example", "quota.example", 1);
     until(SOON, "it leaves", || (provider.accepted().len() == 41).then_some(()));
-    let reply = dialog.command("MAIL FROM:<scan@corp.example> SIZE=20001").unwrap();
+    let reply = greeted(node).command("MAIL FROM:<scan@corp.example> SIZE=20001").unwrap();
     assert!(reply.starts_with("552 5.3.4"), "{reply}");
 }
 

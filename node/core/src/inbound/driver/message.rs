@@ -54,6 +54,11 @@ impl Driver<'_> {
                 envelope.discarded = std::mem::take(&mut self.aliased.discarded);
                 envelope.remove_duplicates();
             }
+            if let Some((refusal, cause)) = self.size_refusal(&view, connector, &envelope) {
+                self.context.is_checked = true;
+                self.context.cause = cause;
+                return Err(refusal);
+            }
             counted = envelope.recipients.len();
             view.routes.add_archives(&connector.name, &mut envelope);
             connector.add_archive(&mut envelope);

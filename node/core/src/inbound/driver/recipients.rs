@@ -1,11 +1,11 @@
-//! Decides about `RCPT`: the rights of the client, aliases, queue rules, and the size limits of next hops.
+//! Decides about recipients: the rights of the client, aliases, queue rules, and the size limits of next hops.
 
 use std::collections::HashSet;
 
 use posthouse_policy::address::ALIAS_RESULTS_MAX;
 use posthouse_policy::connector::{Addressed, ReceiveConnector, aliased_name, sender_of};
 use posthouse_policy::state::StateView;
-use posthouse_smtp::mail::{ForwardPath, Mailbox, Reply, reply};
+use posthouse_smtp::mail::{Envelope, ForwardPath, Mailbox, Reply, reply};
 use posthouse_smtp::smtp::session::{Session, Verdict};
 
 use super::{Driver, closing};
@@ -91,14 +91,26 @@ impl Driver<'_> {
         let sender = sender_of(connector, &self.reverse_path, view);
         // A rule may name the client's own reverse-path or the rewritten one.
         let mut asked = paths.iter().flat_map(|path| [(&self.reverse_path, path), (&sender, path)]);
-        if let Some(rule) = asked.find_map(|(sender, path)| policy::refusing_rule(view, auth, sender, path)) {
-            return Some((reply::refused_by_rule(), format!("queue rule {}", rule.id)));
+        let rule = asked.find_map(|(sender, path)| policy::refusing_rule(view, auth, sender, path))?;
+        Some((reply::refused_by_rule(), format!("queue rule {}", rule.id)))
+    }
+
+    /// Why a message is refused whose declared size the next hops of all its recipients would refuse. That is known only
+    /// after the last `RCPT`: many clients give up the whole message at one refused recipient.
+    pub(super) fn size_refusal(
+        &self,
+        view: &StateView,
+        connector: &ReceiveConnector,
+        envelope: &Envelope,
+    ) -> Option<(Reply, String)> {
+        let size = envelope.declared_size?;
+        let mut last = None;
+        for recipient in &envelope.recipients {
+            let route = policy::route(view, connector, &envelope.reverse_path, &recipient.path)?;
+            let refusal = (self.shared.options.find_next_hop_refusal)(route, size)?;
+            last = Some((refusal, route));
         }
-        // The route of one member of a list must not keep the message from the others.
-        let [path] = paths else { return None };
-        let size = self.declared_size?;
-        let route = policy::route(view, connector, &sender, path)?;
-        let refusal = (self.shared.options.find_next_hop_refusal)(route, size)?;
+        let (refusal, route) = last?;
         Some((refusal, format!("the next hop of route {} would refuse it", route.name)))
     }
 }
