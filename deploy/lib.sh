@@ -81,7 +81,7 @@ use_packaged_jemalloc() {
     export JEMALLOC_OVERRIDE=$library
 }
 
-# Lets the quickstart, the tests and the older releases use one build of each library. Clones take turns with it.
+# Lets the quickstart, the tests and the previous release use one build of each library. Clones take turns with it.
 share_libraries() {
     local clone shared last profile
     clone=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)

@@ -36,7 +36,7 @@ const IDLE_TLS_BYTES_MAX: u64 = 128 * 1024;
 const MAIL_BYTES_MAX: u64 = 20 << 20;
 /// Time limit for the release of memory, which is gradual.
 const SETTLED: Duration = Duration::from_secs(20);
-/// Devices of the flood per address: half of what a connector allows.
+/// Devices of the flood per address, well below the limit of a connector.
 const OF_ONE_ADDRESS: usize = 10;
 /// Default of `max_inbound_connection_per_source`.
 const PER_SOURCE: usize = 100;
