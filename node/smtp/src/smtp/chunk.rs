@@ -4,6 +4,7 @@
 
 use super::data::DataFault;
 use super::plain::plain_run;
+use super::stray_cr::HeaderPlace;
 
 /// CRs before an LF that are one line end with it. Programs that convert line ends twice write CR CR LF.
 pub(super) const CRS_MAX: u8 = 4;
@@ -27,12 +28,13 @@ pub struct ChunkDecoder {
     crs: u8,
     fault: Option<DataFault>,
     repaired: bool,
+    place: HeaderPlace,
 }
 
 impl ChunkDecoder {
     #[must_use]
     pub fn new(text: ChunkText) -> Self {
-        Self { text, crs: 0, fault: None, repaired: false }
+        Self { text, crs: 0, fault: None, repaired: false, place: HeaderPlace::default() }
     }
 
     /// Checks the next octets and appends them to `out`.
@@ -55,7 +57,12 @@ impl ChunkDecoder {
                     self.bare_line_ends(0, out);
                     self.crs += 1;
                 }
-                (1.., _) => {
+                (count @ 1.., _) => {
+                    if self.place.are_stray(count) {
+                        out.push(b' ');
+                        self.crs = 0;
+                        self.bare_line_ends(0, out);
+                    }
                     self.finish(out);
                     used = 0;
                 }
@@ -68,6 +75,7 @@ impl ChunkDecoder {
                     out.extend_from_slice(&rest[..used]);
                 }
             }
+            self.place.pass(&rest[..used]);
             rest = &rest[used..];
         }
     }
@@ -92,7 +100,7 @@ impl ChunkDecoder {
     /// The fault found so far. With a fault, the decoded octets are not a valid message.
     #[must_use]
     pub fn fault(&self) -> Option<DataFault> {
-        self.fault
+        if self.place == HeaderPlace::Ambiguous { Some(DataFault::BareLineEnd) } else { self.fault }
     }
 
     /// Whether a line end was repaired.

@@ -6,6 +6,7 @@ use std::mem;
 
 use super::chunk::{CRS_MAX, ChunkDecoder, ChunkText};
 use super::plain::plain_run;
+use super::stray_cr::HeaderPlace;
 use crate::mail::trace_header::{HeaderEnd, HeaderFacts, HeaderScan};
 
 /// An octet sequence that mail data must not contain.
@@ -49,6 +50,7 @@ pub struct DataDecoder {
     fault: Option<DataFault>,
     repair: bool,
     repaired: bool,
+    place: HeaderPlace,
     /// The last octets of the input.
     tail: [u8; 12],
 }
@@ -60,7 +62,7 @@ impl DataDecoder {
         Self::default()
     }
 
-    /// A decoder that turns a bare CR or LF into CRLF.
+    /// A decoder that turns a bare CR or LF into CRLF, and a stray CR in a header field into a space.
     #[must_use]
     pub fn repairing() -> Self {
         Self { repair: true, ..Self::default() }
@@ -78,6 +80,7 @@ impl DataDecoder {
                 let (run, line_start) = plain_run(tail);
                 if run > 0 {
                     out.extend_from_slice(&tail[..run]);
+                    self.place.pass(&tail[..run]);
                     used += run;
                     self.at = if line_start { At::LineStart } else { At::Text };
                     continue;
@@ -85,6 +88,7 @@ impl DataDecoder {
             }
             used += 1;
             self.step(byte, out);
+            self.place.pass(&[byte]);
         }
         let last = &input[used.saturating_sub(self.tail.len())..used];
         self.tail.rotate_left(last.len());
@@ -124,8 +128,14 @@ impl DataDecoder {
                 At::Cr(count + 1)
             }
             (At::Cr(count), _) => {
-                self.bare_line_ends(count, out);
-                self.at = At::RepairedStart;
+                if self.place.are_stray(count) {
+                    out.push(b' ');
+                    self.bare_line_ends(0, out);
+                    self.at = At::Text;
+                } else {
+                    self.bare_line_ends(count, out);
+                    self.at = At::RepairedStart;
+                }
                 return self.step(byte, out);
             }
             (_, b'\r') => At::Cr(1),
@@ -167,7 +177,7 @@ impl DataDecoder {
     /// The fault found so far. With a fault, the decoded octets are not a valid message.
     #[must_use]
     pub fn fault(&self) -> Option<DataFault> {
-        self.fault
+        if self.place == HeaderPlace::Ambiguous { Some(DataFault::BareLineEnd) } else { self.fault }
     }
 }
 

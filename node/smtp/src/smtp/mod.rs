@@ -12,6 +12,7 @@ mod plain;
 pub mod sasl;
 pub mod session;
 mod sloppy_path;
+mod stray_cr;
 pub mod xclient;
 
 pub use data::DataDecoder;
