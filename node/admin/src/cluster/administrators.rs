@@ -102,7 +102,8 @@ pub(crate) async fn put(
         administrator.token_sha256 = sha256_hex(reply.token.as_bytes());
     }
     // The new secret stems from the caller. A secret that its holder renews still stems from its maker.
-    let is_renewal = actor.who == request.name && found.is_some_and(|found| found.value.has_keys());
+    let has_keys = found.is_some_and(|found| found.value.has_keys());
+    let is_renewal = has_keys && view.state.acts_for(&actor.who, &request.name, now_ms());
     if (request.new_certificate || request.new_token) && !is_renewal {
         administrator.created_by.clone_from(&actor.who);
     }

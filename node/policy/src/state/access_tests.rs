@@ -162,6 +162,21 @@ fn the_invitation_that_set_the_password_counts() {
 }
 
 #[test]
+fn an_own_token_shakes_off_no_inviter() {
+    for level in [5, 6] {
+        let mut site = Site::at_level(level);
+        site.password("karl", "spare");
+        site.token("spare", "spares", Admin);
+        site.password("spares", "spare");
+        assert_eq!(
+            site.stemming_from("karl"),
+            ["token spares (admin)", "the password of spare (admin)"],
+            "level {level}"
+        );
+    }
+}
+
+#[test]
 fn the_caller_and_the_last_admins_are_spared() {
     for (caller, left) in [("anna", &["anna", "annas"][..]), (ROOT, &["anna", "annas", "bert"])] {
         let mut site = Site::at_level(6);

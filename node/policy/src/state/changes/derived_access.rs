@@ -54,6 +54,14 @@ impl ClusterState {
     pub fn derived_access(&self, name: &str, now_ms: i64) -> Vec<DerivedAccess> {
         Search::new(self, now_ms).find(&[name], |_| false).reached
     }
+
+    /// Whether `caller` is `holder`, or acts with access that stems from `holder`. A secret that such a caller renews
+    /// keeps its maker, or two accounts could shake off their maker by renewing each other.
+    #[must_use]
+    pub fn acts_for(&self, caller: &str, holder: &str, now_ms: i64) -> bool {
+        let is_of_caller = |access: &DerivedAccess| access.can_make_more() && access.name == caller;
+        caller == holder || self.derived_access(holder, now_ms).iter().any(is_of_caller)
+    }
 }
 
 impl DerivedAccess {
@@ -162,7 +170,7 @@ impl<'a> Search<'a> {
             match record.event() {
                 Some(AuditEvent::Invited { user }) => _ = open.insert(user, &record.who),
                 Some(AuditEvent::SetPassword { user }) => {
-                    if let Some(inviter) = open.remove(&user).filter(|inviter| *inviter != user) {
+                    if let Some(inviter) = open.remove(&user).filter(|inviter| !is_own(state, inviter, &user)) {
                         inviters.insert(user, inviter);
                     }
                 }
@@ -245,6 +253,13 @@ impl<'a> Search<'a> {
             role_name: AdministratorRole::Admin.as_str(),
         })
     }
+}
+
+/// Whether `name` is `person`, or was created by them through any number of accounts.
+fn is_own(state: &ClusterState, name: &str, person: &str) -> bool {
+    let maker = |name: &&str| Some(state.administrators.get(*name)?.value.created_by.as_str());
+    let mut makers = std::iter::successors(Some(name), maker).take(state.administrators.len() + 1);
+    makers.any(|maker| maker == person)
 }
 
 /// The sessions and sign-in links of a person, each with its end.

@@ -99,11 +99,11 @@ pub(in crate::state) fn put(
     Ok(done)
 }
 
-/// From whom a password stems that is set with this link. A person who invites themselves keeps the maker of the password
-/// before, or an invitation would shake off the inviter.
+/// From whom a password stems that is set with this link. A person who invites themselves, also through an account of their
+/// own, keeps the maker of the password before.
 fn password_maker(state: &ClusterState, person: &Administrator, link: Option<&String>, now_ms: i64) -> String {
     match link.and_then(|link| inviter(state, state.sign_ins.get(link)?)) {
-        Some(inviter) if inviter != person.name => inviter.to_owned(),
+        Some(inviter) if !state.acts_for(inviter, &person.name, now_ms) => inviter.to_owned(),
         _ => Search::new(state, now_ms).password_maker(person).unwrap_or(&person.name).to_owned(),
     }
 }
