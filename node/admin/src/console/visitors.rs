@@ -228,6 +228,13 @@ impl VisitorsService {
     ) -> Result<(), Status> {
         if state.has(Feature::WithdrawnRoles) && !found.value.has_lost_role {
             self.store_person(Some(found), Administrator { has_lost_role: true, ..found.value.clone() }, from).await?;
+        } else {
+            // A change of the settings withdraws a role only until the next sign-in, and so ends no token.
+            let withdrawal = Withdrawal { name: found.value.name.clone(), change: None, extent: Extent::All };
+            if state.derived_access(&withdrawal.name, now_ms()).iter().any(|access| !access.is_session()) {
+                let options = v1::WriteOptions::default();
+                derived_access::withdraw(&self.context, &actor("oidc", from), options, withdrawal).await?;
+            }
         }
         for (sha256, sign_in) in state.sign_ins.iter() {
             if sign_in.value.user == found.value.name {

@@ -150,8 +150,11 @@ fn a_withdrawn_role_ends_its_sessions(site: &Site) {
     ctl.says("user show of-eva", 3, &[]);
     let second = sign_in("Posthouse.Admin").0;
     assert_eq!([&first, &second].map(|one| one.get("/").status), [303, 200]);
-    ctl.says("settings set oidc_roles=Posthouse.Helpdesk=helpdesk", 0, &[]);
+    second.post("/change/new-token", &token).has(200, &["is created"]);
+    ctl.says("settings set oidc_roles=Posthouse.Helpdesk=helpdesk", 0, &["token of-eva (admin)"]);
     assert_eq!([&second, &other].map(|one| one.get("/").status), [303, 200]);
+    sign_in("Posthouse.Admin").1.has(403, &[]);
+    ctl.says("user show of-eva", 3, &[]);
 }
 
 fn an_unverified_address_gives_no_role(site: &Site) {
