@@ -138,6 +138,7 @@ fn a_password_file_may_come_from_windows() {
     assert_eq!(asked[2]["password"], json!("secret "), "taken as it is");
     bench.run(&format!("route add * --to smarthost:587 --auth-user erp --auth-password-file {marked}")).exits(0);
     assert_eq!(bench.fake.asked("put_route")[0]["auth_password"], json!("Winter.Umbrella.2026"));
+    assert_eq!(bench.fake.asked("put_route")[0]["route"]["tls"], json!("verified"));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use clap::{Args, Subcommand};
 use posthouse_client::preset::Provider;
 use posthouse_client::setting_flags::Given;
 use posthouse_import::pem_file;
-use posthouse_policy::route::SendConnector;
+use posthouse_policy::route::{LoginKind, SendConnector, SendTls, SmartHost};
 use posthouse_policy::setting::Group;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListRoutesReply, NameRequest, PutRouteRequest, Route, StringList, TestChangeRequest};
@@ -179,7 +179,9 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
             if !provider.has_oauth() && login::may_ask(&secrets, &route) {
                 secrets.password = Some(login::ask(&route)?);
             }
-            put(console, &mut client, provider.request(route, secrets, true)?, args.flags.test, &args.write).await
+            let mut request = provider.request(route, secrets, true)?;
+            name_tls_mode(&mut request);
+            put(console, &mut client, request, args.flags.test, &args.write).await
         }
         RouteCommand::Enable(ref args) | RouteCommand::Disable(ref args) => {
             let route = Route {
@@ -220,6 +222,23 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
         RouteCommand::Test(args) => test::test(console, &mut client, args).await,
         RouteCommand::Refused(args) => refused::list(console, &mut client, args).await,
         RouteCommand::Forget(args) => refused::forget(console, &mut client, args).await,
+    }
+}
+
+/// Names the TLS mode that the service gives a new route. During an upgrade, a node of 0.5.0 would store a weaker mode.
+fn name_tls_mode(request: &mut PutRouteRequest) {
+    let login = match (&request.auth_password, &request.oauth_secret) {
+        (_, Some(_)) => LoginKind::OAuth,
+        (Some(_), None) => LoginKind::Password,
+        (None, None) => LoginKind::None,
+    };
+    let Some(route) = &mut request.route else { return };
+    let typed = route.smart_hosts.iter().flat_map(|hosts| &hosts.values);
+    let hosts: Vec<SmartHost> = typed.filter_map(|host| host.parse().ok()).collect();
+
+    let mode = SendTls::unless_named(&hosts, login, None);
+    if route.tls.is_none() && mode != SendTls::default() {
+        route.tls = Some(mode.to_string());
     }
 }
 
