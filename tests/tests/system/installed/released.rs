@@ -31,5 +31,7 @@ fn setup_resumes_a_machine_of_0_5_0() {
     let n1 = site.machine("n1");
     let status = n1.until("sudo -iu anna posthousectl cluster status -o json");
     assert!(status.contains("01a2e694-a574-75a0-a505-d2b8deadb719"), "another cluster: {status}");
-    assert_eq!(n1.run("sudo -iu anna posthousectl queue list -o name").lines().count(), 1);
+    // The message is old, so a notice of its delay may wait beside it.
+    let waiting = n1.run("sudo -iu anna posthousectl queue list -o name");
+    assert!(waiting.contains("0B28GNW8G0400"), "the stored message does not wait: {waiting}");
 }
