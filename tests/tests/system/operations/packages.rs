@@ -140,9 +140,9 @@ fn a_reload_logs_no_problem(site: &Site) {
     machine.run("sudo journalctl --sync; date '+%F %T.%6N' >since; sudo systemctl reload posthouse-front");
     until(SOON, "another process serves", || (front_process(site, "n1") != before).then_some(()));
     machine.run("sudo posthousectl front drain front-n1");
-    until(SOON, "it releases the address", || {
-        machine.try_run("! curl --fail --silent http://127.0.0.1:9190/readyz").0.then_some(())
-    });
+    // keepalived follows a moment later. After an earlier resume it would move the address under open sessions.
+    machine.until("! curl --fail --silent http://127.0.0.1:9190/readyz");
+    until(SOON, "another machine has the address", || (site.holder() != "n1").then_some(()));
     machine.run("sudo posthousectl front resume front-n1");
     let log = machine.run("sudo journalctl --sync; sudo journalctl -o cat -u posthouse-front --since \"$(cat since)\"");
     let has_level = |line: &&str| line.contains("\"level\":\"ERROR\"") || line.contains("\"level\":\"WARN\"");
