@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tempfile::TempDir;
 
 use crate::faults::netns::{in_namespace, inside};
+use crate::scratch::{Scratch, spare_ballast};
 use crate::strict_log::repeated_key;
 use crate::wait::{CTL_CALLS, report, until};
 
@@ -366,6 +366,8 @@ pub struct Stage<'a> {
     pub agent_port: Option<u16>,
     /// The program of nodes and front; `None` for that of this build.
     pub program: Option<&'a Path>,
+    /// Whether the data are on the machine's disk instead of in memory, because writes and syncs are the subject.
+    pub is_on_disk: bool,
 }
 
 /// Everything on loopback.
@@ -389,6 +391,7 @@ impl Stage<'_> {
             front_lines: "",
             agent_port: None,
             program: None,
+            is_on_disk: false,
         }
     }
 
@@ -425,7 +428,7 @@ pub struct TestCluster {
     pub front_under: Vec<String>,
     devices: String,
     /// The last field, so that it is dropped last: in a failed test the processes print their logs first.
-    pub dir: TempDir,
+    pub dir: Scratch,
 }
 
 fn local(port: u16) -> SocketAddr {
@@ -456,8 +459,7 @@ impl TestCluster {
 
     /// Starts a cluster on this stage.
     pub fn start_on(stage: &Stage<'_>) -> Self {
-        crate::stalls::watch();
-        let dir = tempfile::Builder::new().prefix("posthouse-test-").tempdir().unwrap();
+        let dir = if stage.is_on_disk { Scratch::on_disk() } else { Scratch::in_memory() };
         let root = dir.path().to_owned();
         let place = |name: &str| {
             let own = root.join(name);
@@ -825,6 +827,7 @@ pub fn front_files(
 }
 
 fn start_node(root: &Path, node: &NodeAddresses) -> Proc {
+    spare_ballast(&node.dir.join("data"));
     let (program, args) = command_line(&node.under, &node.program, "node", &node.dir.join("node.toml"));
     Proc::start_in(node.netns.as_deref(), &node.name, root, &program, &args)
 }

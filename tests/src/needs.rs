@@ -8,7 +8,7 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Set by `tests/run.sh`: the file in which it collects the skipped tests.
+/// Set by `tests/run.sh`: the file in which it collects the skipped tests and the notes.
 const GATE: &str = "POSTHOUSE_GATE";
 
 /// Ends the test unless all of these are there: names of programs, absolute paths, and [`Ability`]s.
@@ -107,7 +107,15 @@ pub fn tools() -> PathBuf {
 
 /// Says that the rest of the current test does not run.
 pub fn skip(reason: &str) {
-    let line = format!("SKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
+    report(&format!("SKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or("a test")));
+}
+
+/// Says that tests run in another way than usual.
+pub fn note(text: &str) {
+    report(&format!("NOTE {text}\n"));
+}
+
+fn report(line: &str) {
     // Not eprintln!, whose output is hidden if the test passes.
     std::io::stderr().write_all(line.as_bytes()).unwrap();
     if let Some(list) = std::env::var_os(GATE) {

@@ -37,7 +37,7 @@ fn seen() -> MutexGuard<'static, Seen> {
     SEEN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Starts the watching threads, which run until the process ends.
+/// Starts the threads that watch the processors. They run until the process ends.
 pub fn watch() {
     static BEGUN: Once = Once::new();
     BEGUN.call_once(|| {
@@ -51,7 +51,14 @@ pub fn watch() {
                 look(PROCESSOR, || {});
             });
         }
-        // A file on the disk that holds the clusters' data.
+    });
+}
+
+/// Also watches the disk of `TMPDIR`, for a test that has data there.
+pub fn watch_disk() {
+    static BEGUN: Once = Once::new();
+    watch();
+    BEGUN.call_once(|| {
         let file = tempfile::tempfile().unwrap();
         std::thread::spawn(move || look(DISK, || drop(file.write_all_at(b"x", 0).and_then(|()| file.sync_data()))));
     });

@@ -21,6 +21,7 @@ impl Disk {
     /// Creates a disk of `mib` MiB. Drop it after the processes that write to it.
     #[track_caller]
     pub fn new(mib: u32) -> Self {
+        crate::stalls::watch_disk();
         remove_leftovers();
         let prefix = format!("{PREFIX}{}-", std::process::id());
         let disk = Self { dir: tempfile::Builder::new().prefix(&prefix).tempdir().unwrap() };

@@ -106,11 +106,12 @@ impl Machine {
     }
 
     /// Makes the disk, in memory: on a common disk, a package that one machine installs would delay the syncs of all
-    /// nodes at once.
+    /// nodes at once. Its size limits the space that a node reserves.
     pub(super) fn create(image: &Path, dir: &Path, name: &str, address: &str, netns: &str) -> Self {
         let dir = dir.join(name);
         std::fs::create_dir_all(dir.join("memory")).unwrap();
-        let mount = "set -e; mount -t tmpfs tmpfs \"$1/memory\"; cd \"$1/memory\"; mkdir changes work root; \
+        let mount = "set -e; mount -t tmpfs -o size=2560m tmpfs \"$1/memory\"; cd \"$1/memory\"; \
+                     mkdir changes work root; \
                      mount -t overlay overlay -o \"lowerdir=$0,upperdir=$PWD/changes,workdir=$PWD/work\" root; \
                      exec sleep infinity";
         let args = ["--mount", "sh", "-c", mount, image.to_str().unwrap(), dir.to_str().unwrap()].map(str::to_owned);

@@ -11,13 +11,13 @@ use aws_lc_rs::digest::{SHA256, digest};
 use jiff::Timestamp;
 use posthouse_tests::cluster::{START, is_report, lock_fixed_ports};
 use posthouse_tests::released::{previous_version, released_file};
+use posthouse_tests::scratch::spare_ballast;
 use posthouse_tests::servers::alert_receiver::AlertReceiver;
 use posthouse_tests::servers::http_proxy::HttpProxy;
 use posthouse_tests::servers::tls_server::TlsServer;
 use posthouse_tests::tools::at_time;
-use posthouse_tests::{Ctl, Device, Outcome, Proc, Trust, Wire, binary, needs, until};
+use posthouse_tests::{Ctl, Device, Outcome, Proc, Scratch, Trust, Wire, binary, needs, until};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use super::released_breaks::is_break;
 
@@ -159,7 +159,7 @@ pub(super) struct Released {
     pub(super) ctl: Ctl,
     /// The words before each program, which may set its clock.
     under: Vec<String>,
-    dir: TempDir,
+    dir: Scratch,
     /// The last field, so that the processes end before the next test starts its own.
     _ports: File,
 }
@@ -167,7 +167,7 @@ pub(super) struct Released {
 impl Released {
     pub(super) fn unpack(version: &'static str) -> Self {
         let ports = lock_fixed_ports();
-        let dir = tempfile::Builder::new().prefix("posthouse-test-").tempdir().unwrap();
+        let dir = Scratch::in_memory();
         let stopped = STOPPED.iter().find(|(known, _)| *known == version);
         let under = stopped.map(|(_, time)| at_time(dir.path(), time.parse().unwrap())).unwrap_or_default();
         let contexts = dir.path().join("ctl").display().to_string();
@@ -214,6 +214,7 @@ impl Released {
 
     pub(super) fn start(&mut self, names: &[&str]) {
         for name in names {
+            spare_ballast(&self.dir.path().join(name).join("data"));
             let node = self.run(name, &["node", "--config", &self.path(&format!("{name}/node.toml"))]);
             self.nodes.push(node);
         }

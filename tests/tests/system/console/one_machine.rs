@@ -6,8 +6,8 @@ use std::process::Command;
 
 use posthouse_tests::clients::visitor::{Page, Visitor, password};
 use posthouse_tests::cluster::START;
-use posthouse_tests::{Ctl, Proc, binary, claims, free_port, needs, until};
-use tempfile::TempDir;
+use posthouse_tests::scratch::spare_ballast;
+use posthouse_tests::{Ctl, Proc, Scratch, binary, claims, free_port, needs, until};
 
 const VIRTUAL_IP: &str = "127.0.0.25";
 const NAME: &str = "smtp.corp.example";
@@ -25,7 +25,7 @@ struct Site {
     ctl: Ctl,
     admin: Visitor,
     console_port: u16,
-    dir: TempDir,
+    dir: Scratch,
 }
 
 #[test]
@@ -48,7 +48,8 @@ fn the_browser_finishes_the_first_machine() {
 
 impl Site {
     fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = Scratch::in_memory();
+        spare_ballast(&dir.path().join("node"));
         let root = dir.path().to_str().unwrap();
         let [rpc, behind, smtp, console_port] = [(); 4].map(|()| free_port());
         let start = |kind: &str, lines: String| {
@@ -101,7 +102,7 @@ impl Site {
     }
 
     fn shell(&self, script: &str) {
-        let output = Command::new("sh").args(["-ec", script]).current_dir(&self.dir).output().unwrap();
+        let output = Command::new("sh").args(["-ec", script]).current_dir(self.dir.path()).output().unwrap();
         assert!(output.status.success(), "{script}: {output:?}");
     }
 
@@ -166,7 +167,7 @@ fn files_are_taken_as_a_ca_delivers_them(site: &Site) {
     site.get_unchecked("/setup").has(200, &["2 of 9"]);
 
     let before = site.ctl.last_change();
-    let output = site.ctl.command(&line.split(' ').collect::<Vec<_>>()).current_dir(&site.dir).output().unwrap();
+    let output = site.ctl.command(&line.split(' ').collect::<Vec<_>>()).current_dir(site.dir.path()).output().unwrap();
     assert!(output.status.success(), "{line}: {output:?}");
     assert_eq!(site.ctl.last_change(), before, "the command makes the same chain");
 }

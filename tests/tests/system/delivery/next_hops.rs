@@ -84,9 +84,7 @@ impl Hop {
         std::fs::write(dir.join("exim.conf"), config).unwrap();
         run("chown", &["-R", "65533:65533", dir.join("spool").to_str().unwrap(), dir.join("mail").to_str().unwrap()]);
         // Exim's delivery user needs access to these directories.
-        for dir in
-            dir.ancestors().take_while(|dir| dir.starts_with(std::env::temp_dir()) && *dir != std::env::temp_dir())
-        {
+        for dir in dir.ancestors().take_while(|dir| dir.to_string_lossy().contains("/posthouse-test-")) {
             run("chmod", &["a+x", dir.to_str().unwrap()]);
         }
         let start = "cd \"$1\" && mount --bind passwd /etc/passwd && mount --bind group /etc/group && exec ./exim4 -C \"$1/exim.conf\" -bdf";

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use posthouse_tests::clients::load::demand_load;
-use posthouse_tests::cluster::stop;
+use posthouse_tests::cluster::{Stage, stop};
 use posthouse_tests::dice::{Dice, is_full};
 use posthouse_tests::{Book, Load, NextHop, TestCluster, until};
 use rustix::process::{Pid, Signal, kill_process};
@@ -58,7 +58,8 @@ fn at_the_end(plan: &Plan, id: &str, promise: &mut dyn FnMut()) {
 fn a_death_after_250_sends_at_most_twice() {
     let rounds = if is_full() { 34 } else { 3 };
     let mut dice = Dice::seeded("CRASH POINTS");
-    let mut cluster = TestCluster::start_with("[queue]\nglitch_retry_interval = \"1s\"\n");
+    let node_lines = "[queue]\nglitch_retry_interval = \"1s\"\n";
+    let mut cluster = TestCluster::start_on(&Stage { node_lines, is_on_disk: true, ..Stage::loopback() });
     // With copies, a takeover or the wait for a delivery lease changes which node sends a message, and when.
     cluster.make_no_copies();
     cluster.sink.kill();

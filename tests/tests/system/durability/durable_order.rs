@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::load::{WITH_FILE_BYTES, least_load};
+use posthouse_tests::cluster::Stage;
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::power::eat_my_data;
 use posthouse_tests::faults::strace::Strace;
@@ -187,7 +188,7 @@ fn trace(cluster: &TestCluster, messages: usize) -> Shown {
 fn no_250_is_sent_before_its_sync() {
     needs!(Ability::Tracing, "eatmydata");
     let messages = if is_full() { 500 } else { 120 };
-    let mut cluster = TestCluster::start();
+    let mut cluster = TestCluster::start_on(&Stage { is_on_disk: true, ..Stage::loopback() });
     // The node stands still while strace prints a large write, on a busy machine for longer than a takeover waits.
     cluster.ctl.ok(&["settings", "set", "shadow_takeover_secs=120"]);
     let shown = trace(&cluster, messages);

@@ -75,6 +75,7 @@ fn a_death_at_any_system_call_loses_nothing() {
     let mut cluster = TestCluster::start_on(&posthouse_tests::cluster::Stage {
         cluster_lines: SNAPSHOTS,
         node_lines: "[queue]\nglitch_retry_interval = \"1s\"\n",
+        is_on_disk: true,
         ..posthouse_tests::cluster::Stage::loopback()
     });
     cluster.sink.kill();

@@ -198,6 +198,7 @@ fn acknowledged_messages_survive_sigkill() {
     let mut cluster = TestCluster::start_on(&Stage {
         cluster_lines: SNAPSHOTS,
         node_lines: "[queue]\nglitch_retry_interval = \"1s\"\n",
+        is_on_disk: true,
         ..Stage::loopback()
     });
     cluster.sink.kill();

@@ -18,9 +18,9 @@ use std::process::Command;
 
 use posthouse_tests::cluster::START;
 use posthouse_tests::faults::netns::run;
-use posthouse_tests::{Ctl, Proc, binary, free_port, try_http_get, until};
+use posthouse_tests::scratch::spare_ballast;
+use posthouse_tests::{Ctl, Proc, Scratch, binary, free_port, try_http_get, until};
 use serde_json::Value;
-use tempfile::TempDir;
 
 /// The number of the front among the machines of a [`Farm`].
 const FRONT: u8 = 100;
@@ -31,15 +31,14 @@ struct Farm {
     rpc: u16,
     http: u16,
     smtp: u16,
-    dir: TempDir,
+    dir: Scratch,
 }
 
 impl Farm {
     /// For so many nodes. None runs yet.
     fn new(nodes: u8) -> Self {
-        posthouse_tests::stalls::watch();
         let (rpc, http, smtp) = (free_port(), free_port(), free_port());
-        let farm = Self { running: BTreeMap::new(), rpc, http, smtp, dir: tempfile::tempdir().unwrap() };
+        let farm = Self { running: BTreeMap::new(), rpc, http, smtp, dir: Scratch::in_memory() };
         for name in ["node.secret", "front.secret", "admin.token"] {
             farm.write(name, &new_secret());
         }
@@ -109,6 +108,9 @@ impl Farm {
             format!("--config={}", self.path(&file).display()),
         ];
         self.running.remove(&machine);
+        if machine != FRONT {
+            spare_ballast(&self.path(&name));
+        }
         self.running.insert(machine, Proc::start(&name, self.dir.path(), Path::new("env"), &args));
     }
 
