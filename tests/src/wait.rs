@@ -51,3 +51,15 @@ pub fn until<T>(deadline: Duration, what: &str, mut condition: impl FnMut() -> O
         std::thread::sleep(pause);
     }
 }
+
+/// What a condition has seen last. Printed if its wait fails.
+#[derive(Default)]
+pub(crate) struct LastAnswer(pub(crate) String);
+
+impl Drop for LastAnswer {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("---- the last answer\n{}", self.0);
+        }
+    }
+}

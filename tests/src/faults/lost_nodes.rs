@@ -30,9 +30,7 @@ pub fn times_to_first_delivery(messages: usize) -> [(&'static str, Duration); 4]
         let load = Load { target, book: &book, prefix: &prefix, pace, bytes: None, seed: 7 };
         hop.greets(false);
         until(START, "messages wait", || load.send(messages).ok());
-        until(START, "another node has every message", || {
-            cluster.node_page(index, "/metrics").1.contains("\nposthouse_shadow_complete 1").then_some(())
-        });
+        cluster.settled();
         let struck = Instant::now();
         match is_paused {
             true => stop(cluster.procs[index].as_ref().unwrap().pid()),
@@ -46,8 +44,7 @@ pub fn times_to_first_delivery(messages: usize) -> [(&'static str, Duration); 4]
             true => cluster.procs[index].as_ref().unwrap().signal(Signal::CONT),
             false => cluster.restart_node(index),
         }
-        cluster.wait_healthy();
-        until(START, "no takeover is left", || cluster.has_no_takeover().then_some(()));
+        cluster.settled();
         (way, took)
     })
 }

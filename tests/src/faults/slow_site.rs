@@ -11,9 +11,9 @@ use tempfile::TempDir;
 use super::netns::Lab;
 use super::slow_sync::SlowSyncs;
 use crate::clients::never_retry::OnDrop;
-use crate::cluster::{Place, START, Stage};
+use crate::cluster::{Place, Stage};
 use crate::stalls::ran_since;
-use crate::{Device, Outcome, TestCluster, until};
+use crate::{Device, Outcome, TestCluster};
 
 /// Three nodes and a front, each in a namespace of its own. Mail needs two copies.
 pub struct SlowSite {
@@ -58,9 +58,7 @@ impl SlowSite {
         cluster.wait_healthy();
         cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
         let site = Self { cluster, wire: Vec::new(), lab, syncs, dir };
-        until(START, "each node has a shadow", || {
-            (0..3).all(|index| site.metric(index, "posthouse_shadow_complete") == 1).then_some(())
-        });
+        site.cluster.settled();
         site
     }
 

@@ -156,10 +156,7 @@ impl Striker {
     pub fn lose(&mut self, lab: &Lab, cluster: &mut TestCluster, loss: Loss) -> Absence {
         let index = self.dice.roll(cluster.nodes.len() as u64) as usize;
         let name = cluster.nodes[index].name.clone();
-        until(TAKEN_OVER_WITHIN, "no takeover is under way", || cluster.has_no_takeover().then_some(()));
-        until(TAKEN_OVER_WITHIN, "another node has every message", || {
-            (counter(cluster, index, "posthouse_shadow_complete")? == 1.0).then_some(())
-        });
+        cluster.settled();
         let taken_over = |cluster: &TestCluster| -> Option<f64> {
             let others = (0..cluster.nodes.len()).filter(|other| *other != index);
             others.map(|other| counter(cluster, other, "posthouse_shadow_taken_over_total")).sum()

@@ -13,7 +13,7 @@ use super::control_group::ControlGroup;
 use super::{MAIL_SERVER, NAME_SERVERS, SOON, add_address};
 use crate::cluster::Proc;
 use crate::faults::netns::{INTERFACE, run};
-use crate::wait::until;
+use crate::wait::{LastAnswer, until};
 
 /// A machine that loses its power and its disk on drop.
 pub struct Machine {
@@ -49,7 +49,7 @@ impl Machine {
     /// Repeats a script until it succeeds. Returns its output.
     #[track_caller]
     pub fn until(&self, script: &str) -> String {
-        let mut last = LastOutput(String::new());
+        let mut last = LastAnswer::default();
         until(SOON, &format!("{}: {script}", self.name), || {
             let (succeeded, said) = self.try_run(script);
             last.0.clone_from(&said);
@@ -192,16 +192,5 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         self.power_off();
-    }
-}
-
-/// Printed if a wait fails.
-struct LastOutput(String);
-
-impl Drop for LastOutput {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("---- the last output\n{}", self.0);
-        }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::cluster::START;
 use posthouse_tests::{Device, Outcome, TestCluster, claims, until};
-use serde_json::{Value, json};
+use serde_json::json;
 
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
@@ -29,15 +29,6 @@ fn history(cluster: &TestCluster) -> Vec<String> {
     records.map(|record| record["what"].as_str().unwrap().to_owned()).collect()
 }
 
-/// The members, once each has all its copies on another one.
-fn until_copied(cluster: &TestCluster) -> Vec<Value> {
-    until(START, "each node has a shadow", || {
-        let members = cluster.ctl.try_json(&["status"])?["members"].as_array()?.clone();
-        let is_copied = |member: &Value| member["shadow"] != "" && member["single_copies_cause"] == "";
-        members.iter().all(is_copied).then_some(members)
-    })
-}
-
 fn a_dead_learner_is_not_promoted(cluster: &mut TestCluster) {
     cluster.kill_node(3);
     let promote = ["node", "set", "n4", "--role", "voter"];
@@ -51,10 +42,10 @@ fn a_dead_learner_is_not_promoted(cluster: &mut TestCluster) {
 
 fn lead_and_copies_move_before_a_removal(cluster: &mut TestCluster) {
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
-    let members = until_copied(cluster);
-    let index = cluster.leader();
+    let settled = cluster.settled_and("the leader has copies", |now| now.primary_of(now.leader).is_some());
+    let index = settled.leader;
     let name = cluster.nodes[index].name.clone();
-    let primary = members.iter().position(|member| member["shadow"] == name.as_str()).expect("the leader has copies");
+    let primary = settled.primary_of(index).unwrap();
     let (stop, device) = (AtomicBool::new(false), Device::new("127.0.31.7", cluster.nodes[primary].smtp));
     let before = history(cluster).len();
     let outcomes = std::thread::scope(|scope| {

@@ -113,8 +113,7 @@ fn planned_work_deletes_no_kept_message() {
     };
     let restart = |cluster: &mut TestCluster, node| {
         cluster.restart_node(node);
-        cluster.wait_healthy();
-        until(SOON, "no takeover is left", || cluster.has_no_takeover().then_some(()));
+        cluster.settled();
     };
     site.hop.refuses(Some(TOO_LARGE));
     // Room for three messages on each node.

@@ -20,15 +20,10 @@ fn load<'a>(target: SocketAddr, book: &'a Book, prefix: &'a str) -> Load<'a> {
     Load { target, book, prefix, pace: Duration::ZERO, bytes: None, seed: 1 }
 }
 
-fn until_copied(cluster: &TestCluster, index: usize) {
-    until(SOON, "another node has every message", || {
-        cluster.node_page(index, "/metrics").1.contains("posthouse_shadow_complete 1").then_some(())
-    });
-}
-
 /// The node whose copies are on the disk of the test.
 fn primary_of_the_disk(cluster: &TestCluster) -> usize {
-    until(SOON, "a node has its copies on n3", || (0..NODE).find(|index| shadow_of(cluster, *index) == Some(NODE)))
+    let settled = cluster.settled_and("a node has its copies on n3", |now| now.primary_of(NODE).is_some());
+    settled.primary_of(NODE).unwrap()
 }
 
 /// Lets devices send while `meanwhile` runs, and some time before.
@@ -66,7 +61,7 @@ fn a_failed_disk_gives_away_what_can_be_read() {
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "off"]);
     load(target, &book, "single").burst(2, 10);
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
-    until_copied(&cluster, NODE);
+    cluster.settled();
     load(target, &book, "copied").burst(2, 10);
     disk.fail();
     // No device comes: the node notices by itself.
@@ -85,7 +80,6 @@ fn copies_leave_a_failed_disk() {
     hop.greets(false);
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
     let first = primary_of_the_disk(&cluster);
-    until_copied(&cluster, first);
     let (target, book) = (cluster.nodes[first].smtp, Book::default());
     load(target, &book, "before").burst(1, 5);
     disk.fail();
@@ -93,7 +87,7 @@ fn copies_leave_a_failed_disk() {
         load(target, &book, "after").send(1).ok()?;
         (shadow_of(&cluster, first)? == 1 - first).then_some(())
     });
-    until_copied(&cluster, first);
+    cluster.settled_without(NODE);
     hop.greets(true);
     book.settle(&hop, QUIET).demand_whole();
 }
@@ -104,7 +98,7 @@ fn a_disk_that_fails_under_load_loses_no_message() {
     needs!(Ability::Disks);
     let OnDisk { cluster, hop, disk } = OnDisk::start(512, "");
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
-    (0..3).for_each(|index| until_copied(&cluster, index));
+    cluster.settled();
     let book = Book::default();
     under_load(cluster.smtp, &book, || {
         // Messages wait in all spools, and leave while the disk fails.
@@ -127,17 +121,15 @@ fn copies_leave_a_disk_that_fills_under_load() {
     hop.greets(false);
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
     let (first, book) = (primary_of_the_disk(&cluster), Book::default());
-    until_copied(&cluster, first);
     let filler = under_load(cluster.nodes[first].smtp, &book, || {
         let filler = disk.fill();
         until(SOON, "the other node gets the copies", || shadow_of(&cluster, first).filter(|shadow| *shadow != NODE));
         until_more(&book, 50);
         filler
     });
-    until_copied(&cluster, first);
     // The takeover needs the vote of this node.
     std::fs::remove_file(filler).unwrap();
-    cluster.wait_healthy();
+    cluster.settled();
     cluster.kill_node(first);
     hop.greets(true);
     book.settle(&hop, QUIET).demand_whole();
@@ -151,7 +143,7 @@ fn mail_accepted_after_an_unknown_takeover_is_kept() {
     let OnDisk { mut cluster, hop, disk } = OnDisk::start(512, "");
     hop.greets(false);
     let (target, before, after) = (cluster.nodes[NODE].smtp, Book::default(), Book::default());
-    until_copied(&cluster, NODE);
+    cluster.settled();
     load(target, &before, "before").burst(1, 5);
     disk.fail();
     until_given_away(&cluster, 5);

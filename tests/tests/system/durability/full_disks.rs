@@ -19,7 +19,7 @@ use posthouse_tests::{
     Ability, Book, Device, Load, NextHop, Outcome, TestCluster, free_port, needs, try_http_get, until,
 };
 
-use super::shadow::{shadow_of, until_copied};
+use super::shadow::shadow_of;
 use super::sites::label;
 
 const SOON: Duration = Duration::from_secs(60);
@@ -222,9 +222,7 @@ fn a_flood_is_deferred_before_copies_and_other_devices() {
     let cluster = TestCluster::start_on(&Stage { place: &place, ..Stage::loopback() });
     let (ctl, book) = (&cluster.ctl, Book::default());
     ctl.ok(&["route", "add", "partner.example", "--to", &format!("127.0.0.1:{}", free_port())]);
-    until(SOON, "each node has the copies of the node before it", || {
-        (0..3).all(|node| shadow_of(&cluster, node) == Some((node + 1) % 3)).then_some(())
-    });
+    cluster.settled_and("each node has the copies of the node before it", |now| now.shadows == [1, 2, 0].map(Some));
     let flood = |node: usize| {
         let (target, pace) = (cluster.nodes[node].smtp, Duration::ZERO);
         Load { target, book: &book, prefix: "flood", pace, bytes: Some(1_000_000), seed: 1 }.send(1)
@@ -255,9 +253,8 @@ fn a_flood_is_deferred_before_copies_and_other_devices() {
         assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
         cluster.message_with(&id);
     }
+    cluster.settled();
     for node in 0..3 {
-        until_copied(&cluster, node);
-        until(SOON, "the node is ready", || (cluster.node_page(node, "/readyz").0 == 200).then_some(()));
         let log = cluster.procs[node].as_ref().unwrap().log_text();
         assert!(!log.contains("has no room for more"), "{log}");
     }

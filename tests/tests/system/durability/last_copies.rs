@@ -9,14 +9,14 @@ use std::time::Duration;
 use posthouse_tests::clients::visitor::CONSOLE;
 use posthouse_tests::clients::wire::Wire;
 use posthouse_tests::cluster::{START, binary, stop};
-use posthouse_tests::{Book, Device, NextHop, TestCluster, free_port, needs, until};
+use posthouse_tests::{Book, Device, NextHop, Settled, TestCluster, free_port, needs, until};
 use rustix::process::Signal;
 
 use super::shadow::{QUIET, cluster, load, shadow_of, until_queues_are_empty};
 
-/// The node that has the copies of the first one, and the third.
+/// The node that has the copies of the first node, and the third node, once the cluster is settled.
 pub(super) fn shadow_and_third(cluster: &TestCluster) -> (usize, usize) {
-    let shadow = until(START, "the first node has a shadow", || shadow_of(cluster, 0));
+    let shadow = cluster.settled().shadow_of(0);
     (shadow, 3 - shadow)
 }
 
@@ -114,10 +114,10 @@ fn a_takeover_ends_on_a_cluster_of_one() {
 fn a_successor_asks_the_lost_node_what_has_ended() {
     let (mut cluster, hop) = cluster("require");
     hop.greets(false);
-    let leader = cluster.leader();
-    let is_apart = |first: &usize| *first != leader && shadow_of(&cluster, *first).is_some_and(|its| its != leader);
-    let first = until(START, "a follower has its copies on the other follower", || (0..3).find(is_apart));
-    let (book, shadow) = (Book::default(), 3 - leader - first);
+    let apart = |now: &Settled| (0..3).find(|first| *first != now.leader && now.shadow_of(*first) != now.leader);
+    let settled = cluster.settled_and("a follower has its copies on the other follower", |now| apart(now).is_some());
+    let first = apart(&settled).unwrap();
+    let book = Book::default();
     let late = SocketAddr::from(([127, 0, 0, 1], free_port()));
     cluster.ctl.says(&format!("route add late.example --to {late}"), 0, &[]);
     load(&cluster, first, &book, "ended").burst(4, 5);
@@ -130,6 +130,9 @@ fn a_successor_asks_the_lost_node_what_has_ended() {
     }
     wire.expect_to("DATA", "354").unwrap();
     wire.expect_to("Subject: half\r\n\r\n.", "250").unwrap();
+    let settled = cluster.settled_and("its copies are still there", |now| apart(now) == Some(first));
+    let shadow = settled.shadow_of(first);
+    let leader = settled.leader;
     cluster.kill_node(shadow);
     hop.greets(true);
     book.settle(&hop, QUIET).demand_whole();
@@ -146,8 +149,7 @@ fn a_successor_asks_the_lost_node_what_has_ended() {
     let leader = cluster.procs[leader].as_ref().unwrap();
     until(START, "the takeover", || leader.log_text().contains("a node is lost").then_some(()));
     cluster.procs[first].as_ref().unwrap().signal(Signal::CONT);
-    cluster.wait_healthy();
-    until(START, "no takeover is left", || cluster.has_no_takeover().then_some(()));
+    cluster.settled();
     let late = NextHop::start(late);
     cluster.ctl.says("queue retry --all", 0, &[]);
     until_queues_are_empty(&cluster);

@@ -11,7 +11,7 @@ use posthouse_tests::{Book, Device, NextHop, Outcome, TestCluster, until};
 use rustix::process::Signal;
 
 use super::last_copies::shadow_and_third;
-use super::shadow::{QUIET, cluster, load, until_copied, until_queues_are_empty};
+use super::shadow::{QUIET, cluster, load, until_queues_are_empty};
 
 /// Its range is withdrawn after the snapshots.
 const OLD_DEVICE: &str = "127.0.42.7";
@@ -29,15 +29,13 @@ fn take_snapshots(cluster: &TestCluster, indexes: &[usize]) {
         );
     }
     processes().for_each(|process| process.signal(Signal::CONT));
-    cluster.wait_healthy();
-    until_copied(cluster, 0);
     // A shadow that has paused twice would get its copies back only after ten minutes.
     if shadow_and_third(cluster).0 != shadow {
         cluster.ctl.says(&format!("node drain n{}", third + 1), 0, &[]);
-        until(START, "the copies are back after the pause", || (shadow_and_third(cluster).0 == shadow).then_some(()));
+        cluster.settled_and("the copies are back after the pause", |now| now.shadows[0] == Some(shadow));
         cluster.ctl.says(&format!("node resume n{}", third + 1), 0, &[]);
     }
-    (0..3).for_each(|index| until_copied(cluster, index));
+    cluster.settled();
 }
 
 fn put_back(cluster: &mut TestCluster, indexes: &[usize]) {
@@ -93,19 +91,6 @@ fn until_status_says(cluster: &TestCluster, part: &str) -> String {
     })
 }
 
-fn until_all_is_well(cluster: &TestCluster) {
-    let mut last = String::new();
-    until(2 * START, "status --strict exits with 0", || {
-        let (code, text) = cluster.ctl.line("status --strict");
-        for warning in text.lines().filter(|line| line.starts_with('!') && !last.contains(line)) {
-            println!("{warning}");
-        }
-        last = text;
-        (code == 0).then_some(())
-    });
-    until_queues_are_empty(cluster);
-}
-
 /// The names of the messages that are listed as lost.
 fn named_as_lost(cluster: &TestCluster) -> BTreeSet<String> {
     let list = cluster.ctl.json(&["message", "trace", "--status", "lost"]);
@@ -143,7 +128,8 @@ fn one_restored_machine_catches_up_by_itself() {
     hop.greets(true);
     until_status_says(&cluster, "the data of n1 have gone back in time");
     after.settle(&hop, QUIET).demand_whole();
-    until_all_is_well(&cluster);
+    cluster.settled_and("all is well", |now| now.is_well);
+    until_queues_are_empty(&cluster);
     print_ledger("one machine", &cluster, &hop, &after, 0);
     assert_eq!((after.account(&hop).most, deleted.account(&hop).lost.len()), (1, 1));
     assert!(named_as_lost(&cluster).is_empty() && !relays_for_old_device(&cluster, 0));
@@ -168,7 +154,8 @@ fn the_third_machine_names_what_two_have_lost() {
     println!("{status}{list}");
     assert_eq!(named_as_lost(&cluster), after.account(&hop).lost.into_iter().collect());
     cluster.ctl.follow(&status, "accept-loss");
-    until_all_is_well(&cluster);
+    cluster.settled_and("all is well", |now| now.is_well);
+    until_queues_are_empty(&cluster);
     print_ledger("two machines", &cluster, &hop, &after, status.matches("accept-loss").count());
     assert_eq!(before.account(&hop).most, 1);
     let delivered = cluster.ctl.json(&["message", "trace", "--status", "delivered"]);
@@ -187,7 +174,7 @@ fn the_third_machine_names_what_two_have_lost() {
 fn machines_from_snapshots_seconds_apart_take_mail() {
     let (before, after) = (Book::default(), Book::default());
     let (mut cluster, hop) = with_waiting(&before, 10);
-    until(2 * START, "n2 has the copies of n1", || (shadow_and_third(&cluster).0 == 1).then_some(()));
+    cluster.settled_and("n2 has the copies of n1", |now| now.shadows[0] == Some(1));
     for index in 0..3 {
         take_snapshots(&cluster, &[index]);
         cluster.ctl.says(&format!("domain add after-{index}.example"), 0, &[]);
@@ -201,8 +188,7 @@ fn machines_from_snapshots_seconds_apart_take_mail() {
     assert!(status.contains("These are most voters"), "{status}");
     cluster.wait_healthy();
     cluster.ctl.says("domain show after-1.example", 0, &[]);
-    until(START, "all members have the same state", || cluster.agrees().then_some(()));
-    (0..3).for_each(|index| until_copied(&cluster, index));
+    cluster.settled();
     let later = Book::default();
     (0..3).for_each(|index| _ = load(&cluster, index, &later, "later").burst(1, 1));
     later.settle(&hop, QUIET).demand_whole();
@@ -236,7 +222,8 @@ fn machines_from_one_instant_go_on_from_there() {
 
     put_back(&mut cluster, &[0, 1, 2]);
     hop.greets(true);
-    until_all_is_well(&cluster);
+    cluster.settled_and("all is well", |now| now.is_well);
+    until_queues_are_empty(&cluster);
     print_ledger("three machines, one instant", &cluster, &hop, &after, 0);
     assert_eq!(before.account(&hop).duplicates, 10);
     assert!(!cluster.ctl.line("status").1.contains("gone back"));
@@ -251,7 +238,8 @@ fn a_silent_machine_with_a_new_disk_leaves_a_warning() {
     cluster.kill_node(0);
     std::thread::sleep(Duration::from_secs(16));
     cluster.replace_node(&Stage::loopback(), 0, "n1");
-    until_all_is_well(&cluster);
+    cluster.settled_and("all is well", |now| now.is_well);
+    until_queues_are_empty(&cluster);
     let status = cluster.ctl.says("status", 0, &["nothing is known of n1 from"]);
     cluster.ctl.follow(&status, "accept-loss");
     assert!(!cluster.ctl.line("status").1.contains("nothing is known"));

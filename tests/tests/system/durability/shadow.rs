@@ -45,17 +45,8 @@ pub(crate) fn cluster(policy: &str) -> (TestCluster, NextHop) {
     let hop = NextHop::start(cluster.sink_addr);
     cluster.wait_healthy();
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", policy]);
-    if policy != "off" {
-        (0..3).for_each(|index| until_copied(&cluster, index));
-    }
+    cluster.settled();
     (cluster, hop)
-}
-
-/// Waits until another node has a copy of every message of this one.
-pub(super) fn until_copied(cluster: &TestCluster, index: usize) {
-    until(START, "another node has every message", || {
-        metric(cluster, index, "posthouse_shadow_complete").filter(|complete| *complete == 1.0)
-    });
 }
 
 /// Waits until every node answers and has no message left. Until then a duplicate may still arrive.
@@ -110,8 +101,7 @@ fn a_destroyed_node_loses_no_message() {
             slowest = slowest.max(ran_since(struck));
             waiting.settle(&hop, QUIET).demand_whole();
             cluster.replace_node(&stage(), index, &name);
-            cluster.wait_healthy();
-            (0..3).for_each(|index| until_copied(&cluster, index));
+            cluster.settled();
         }
     });
     let rate = demand_load(book.promised(), ran_since(began));
@@ -151,19 +141,18 @@ pub(super) fn shadow_of(cluster: &TestCluster, index: usize) -> Option<usize> {
 fn a_destroyed_shadow_is_replaced_with_all_copies() {
     let (mut cluster, hop) = cluster("require");
     hop.greets(false);
-    let leader = cluster.leader();
-    let (first, shadow) = until(START, "a follower has copies", || {
-        (0..3).find_map(|first| Some((first, shadow_of(&cluster, first).filter(|shadow| *shadow != leader)?)))
-    });
+    // The shadow of the leader is a follower.
+    let first = cluster.settled().leader;
     let book = Book::default();
     load(&cluster, first, &book, "before").burst(4, 10);
+    let shadow = cluster.settled().shadow_of(first);
     cluster.kill_node(shadow);
     until(START, "messages get two copies again", || load(&cluster, first, &book, "after").send(5).ok());
-    until_copied(&cluster, first);
+    cluster.settled();
     let name = cluster.nodes[shadow].name.clone();
     std::fs::remove_dir_all(cluster.nodes[shadow].dir.join("data/spool")).unwrap();
     cluster.replace_node(&stage(), shadow, &name);
-    cluster.wait_healthy();
+    cluster.settled();
     // Only the new copies are left.
     cluster.kill_node(first);
     hop.greets(true);
@@ -181,9 +170,8 @@ fn the_node_with_the_last_copies_is_not_removed() {
     let lost_name = cluster.nodes[lost].name.clone();
     // Without its vote, the quorum does not forbid the removal.
     cluster.ctl.ok(&["node", "set", &lost_name, "--role", "learner"]);
-    cluster.wait_healthy();
+    let shadow_name = cluster.nodes[cluster.settled().shadow_of(lost)].name.clone();
     cluster.kill_node(lost);
-    let shadow_name = cluster.nodes[until(START, "it has a shadow", || shadow_of(&cluster, lost))].name.clone();
     cluster.ctl.ok(&["node", "drain", &shadow_name]);
     let (_, said) = cluster.ctl.fails(&["node", "remove", &shadow_name, "--yes"]);
     assert!(said.contains("PH-NODE-017") && said.contains(&format!("{lost_name} does not answer")), "{said}");
@@ -203,8 +191,7 @@ fn a_paused_node_delivers_nothing_that_was_taken_over() {
     let account = book.settle(&hop, QUIET);
     account.demand_whole();
     cluster.procs[index].as_ref().unwrap().signal(Signal::CONT);
-    cluster.wait_healthy();
-    until_copied(&cluster, index);
+    cluster.settled();
     until_queues_are_empty(&cluster);
     let account = book.account(&hop);
     assert_eq!((account.duplicates, account.most), (0, 1));
@@ -220,7 +207,7 @@ fn a_node_that_returns_gives_its_messages_away() {
     let index = (cluster.leader() + 1) % 3;
     load(&cluster, index, &alone, "alone").burst(1, 5);
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
-    until_copied(&cluster, index);
+    cluster.settled();
     load(&cluster, index, &copied, "copied").burst(1, 5);
     cluster.kill_node(index);
     hop.greets(true);
@@ -261,7 +248,7 @@ fn a_machine_that_joins_again_delivers_nothing_twice() {
     let index = (cluster.leader() + 1) % 3;
     load(&cluster, index, &alone, "alone").burst(1, 5);
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
-    until_copied(&cluster, index);
+    cluster.settled();
     load(&cluster, index, &copied, "copied").burst(1, 5);
     cluster.kill_node(index);
     cluster.ctl.ok(&["node", "remove", &cluster.nodes[index].name, "--yes", "--force"]);
@@ -297,7 +284,7 @@ fn mail_goes_on_without_a_quorum() {
     until(START, "two members answer", || {
         cluster.ctl.run(&["connector", "set", "printers", "--shadow", "require"]).status.success().then_some(())
     });
-    until_copied(&cluster, last);
+    cluster.settled();
     let required = Book::default();
     load(&cluster, last, &required, "required").burst(1, 3);
     required.settle(&hop, QUIET).demand_whole();
@@ -362,7 +349,7 @@ fn a_silent_next_hop_does_not_hold_up_a_drain() {
     });
     cluster.wait_healthy();
     let index = (cluster.leader() + 1) % 3;
-    until_copied(&cluster, index);
+    cluster.settled();
     let book = Book::default();
     load(&cluster, index, &book, "silent").burst(4, 5);
     let name = cluster.nodes[index].name.clone();
@@ -379,7 +366,7 @@ fn a_silent_next_hop_does_not_hold_up_a_drain() {
     // Another node has the messages, and the next hop does not even greet: there is no reply to wait for.
     hop.greets(false);
     let (book, index) = (Book::default(), (index + 1) % 3);
-    until_copied(&cluster, index);
+    cluster.settled();
     load(&cluster, index, &book, "ungreeted").burst(4, 5);
     cluster.ctl.ok(&["node", "resume", &name]);
     let began = Instant::now();
@@ -431,12 +418,13 @@ fn a_queue_without_copies_moves_across_a_restart() {
 fn status_names_messages_with_one_copy_and_those_of_a_lost_node() {
     let (mut cluster, hop) = cluster("require");
     hop.greets(false);
-    let (lost, last) = (0..3).find_map(|lost| Some((lost, shadow_of(&cluster, lost)?))).expect("a node has copies");
-    let survivor = cluster.nodes[last].name.clone();
+    let lost = 0;
     let name = cluster.nodes[lost].name.clone();
     let book = Book::default();
     load(&cluster, lost, &book, "lost").burst(1, 5);
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "prefer"]);
+    let last = cluster.settled().shadow_of(lost);
+    let survivor = cluster.nodes[last].name.clone();
     // Without a quorum nobody takes them over.
     for index in (0..3).filter(|index| *index != last) {
         cluster.kill_node(index);
@@ -500,12 +488,9 @@ fn copies_follow_the_sites_of_the_nodes() {
         cluster.ctl.ok(&["node", "set", name, "--label", site]);
     }
     // 20 seconds after the last change.
-    until(START, "n1 and n3 have their copies at the other site", || {
-        let status = cluster.ctl.try_json(&["status"])?;
-        let [first, third] = ["n1", "n3"].map(|name| member(&status, name)["shadow"].clone());
-        (first == "n2" && third == "n2").then_some(())
+    cluster.settled_and("n1 and n3 have their copies at the other site", |now| {
+        now.shadows[0] == Some(1) && now.shadows[2] == Some(1)
     });
-    until_copied(&cluster, 0);
     hop.greets(true);
     let account = book.settle(&hop, QUIET);
     account.demand_whole();

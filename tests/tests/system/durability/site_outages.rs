@@ -9,7 +9,7 @@ use posthouse_tests::cluster::{EVERY_SECOND, Place, START, Stage, stop};
 use posthouse_tests::faults::netns::Lab;
 use posthouse_tests::needs::Ability;
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Book, Ctl, NextHop, TestCluster, binary, claims, needs, until};
+use posthouse_tests::{Book, Ctl, NextHop, Settled, TestCluster, binary, claims, needs, until};
 use serde_json::{Value, json};
 
 use super::shadow::load;
@@ -24,13 +24,14 @@ const REBUILD_COMMANDS: usize = 7;
 /// A session that begins sooner after the loss of the quorum gets `421` when the state is no longer fresh.
 const STATE_STALE: Duration = Duration::from_secs(6);
 const MINUTE: Duration = Duration::from_secs(60);
+const PROTECTED: &str = "no message waits, and new mail gets its copy on a serving node at another site";
 
 #[test]
 #[ignore = "full: CI has a lost site on loopback"]
 fn two_nodes_and_one_survive_each_outage() {
     needs!(Ability::Networks);
     let mut sites = Sites::start(["north", "north", "south"]);
-    sites.until_protected();
+    sites.cluster.settled_and(PROTECTED, is_protected);
     claims! {
         sites;
         the_smaller_site_is_lost,
@@ -52,7 +53,7 @@ fn two_nodes_and_a_witness_survive_each_outage() {
     sites.ctl(0).says("node set n3 --label witness=yes", 0, &[]);
     sites.ctl(0).follow(&sites.ctl(0).status(), "node drain");
     sites.serving = vec![0, 1];
-    let status = sites.until_protected();
+    let status = sites.cluster.settled_and(PROTECTED, is_protected).status;
     assert_eq!(status["warnings"], json!([]));
     assert!(status["sites"].as_array().unwrap().iter().all(|site| site["verdict"] == "may_fail"), "{status}");
     claims! {
@@ -222,10 +223,7 @@ impl Sites {
     fn fill(&self) {
         self.hop.refuses(Some("451 4.3.0 later"));
         self.send(&self.serving, WAITING);
-        until(START, "each message has two copies", || {
-            let status = self.ctl(0).try_json(&["status"])?;
-            status["members"].as_array()?.iter().all(|member| member["single_copies_cause"] == "").then_some(())
-        });
+        self.cluster.settled();
     }
 
     /// The next hop accepts again, and these nodes get new mail. No delivery is in flight when a lease ends.
@@ -289,32 +287,10 @@ impl Sites {
         until(START, "all messages arrive", || (self.lost() == 0).then_some(()));
     }
 
-    /// Waits until no queue has a message, and new mail gets its copy on a serving node at another site.
-    fn until_protected(&self) -> Value {
-        let mut told = String::new();
-        until(2 * MINUTE, "all is well", || {
-            let status = self.ctl(2).try_json(&["status"])?;
-            let members = status["members"].as_array()?;
-            let site_of = |name: &Value| Some(&members.iter().find(|one| one["name"] == *name)?["labels"]["site"]);
-            let is_placed = |one: &Value| {
-                let is_elsewhere = |site: &Value| *site != one["labels"]["site"] && site != "office";
-                one["queued"] == 0 && site_of(&one["shadow"]).is_some_and(is_elsewhere)
-            };
-            let is_lost = |risk: &Value| risk["kind"] == "lost_disk";
-            let is_well = status["healthy"] == true && status["mail_risks"].as_array()?.iter().all(is_lost);
-            let is_well = is_well && members.len() == 3 && members.iter().all(is_placed);
-            let warnings = status["warnings"].to_string();
-            if std::mem::replace(&mut told, warnings) != told {
-                println!("{told}");
-            }
-            is_well.then_some(status.clone())
-        })
-    }
-
     /// Ends an outage that has needed so many commands. Returns the messages that are lost, named as lost, and twice.
     fn close(&mut self, outage: &str, commands: usize) -> (usize, u64, usize) {
         let began = Instant::now();
-        let status = self.until_protected();
+        let status = self.cluster.settled_and(PROTECTED, is_protected).status;
         let took = ran_since(began);
         let named = status["mail_risks"].as_array().unwrap().iter().filter_map(|risk| risk["messages"].as_u64()).sum();
         let (accepted, lost, twice) = (self.book.promised(), self.lost(), self.twice());
@@ -329,6 +305,18 @@ impl Sites {
         self.twice_before += twice;
         (lost, named, twice)
     }
+}
+
+fn is_protected(Settled { status, .. }: &Settled) -> bool {
+    let members = status["members"].as_array().unwrap();
+    let site_of = |name: &Value| Some(&members.iter().find(|one| one["name"] == *name)?["labels"]["site"]);
+    let is_placed = |one: &Value| {
+        let is_elsewhere = |site: &Value| *site != one["labels"]["site"] && site != "office";
+        one["queued"] == 0 && site_of(&one["shadow"]).is_some_and(is_elsewhere)
+    };
+    let is_lost = |risk: &Value| risk["kind"] == "lost_disk";
+    let is_well = status["healthy"] == true && status["mail_risks"].as_array().unwrap().iter().all(is_lost);
+    is_well && members.len() == 3 && members.iter().all(is_placed)
 }
 
 fn address(name: &str) -> Ipv4Addr {

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use posthouse_tests::cluster::{EVERY_SECOND, START};
 use posthouse_tests::{Book, NextHop, TestCluster, until};
-use serde_json::{Value, json};
 
-use super::shadow::{QUIET, load, until_copied, until_queues_are_empty};
+use super::shadow::{QUIET, load, until_queues_are_empty};
 
 /// The lease of a node has ended after this time without a quorum.
 pub(super) const LEASE_OVER: Duration = Duration::from_secs(4);
@@ -23,7 +22,7 @@ fn a_survivor_frees_the_mail_of_a_lost_site() {
     let north = [(south + 1) % 3, (south + 2) % 3];
     label(&cluster, std::array::from_fn(|index| if index == south { "south" } else { "north" }));
     let (ctl, name) = (cluster.own_ctl(south), cluster.nodes[south].name.clone());
-    move_copies(&cluster, north, &name);
+    move_copies(&cluster, north, south);
     ctl.says("connector set printers --shadow require", 0, &[]);
     ctl.says("status", 0, &[&format!("site south ({name}) may fail"), "must not fail: the other nodes would have no"]);
     ctl.says("node deliver-alone --with-copies --yes", 6, &["this node has a quorum"]);
@@ -32,8 +31,7 @@ fn a_survivor_frees_the_mail_of_a_lost_site() {
     let (own, copied) = (Book::default(), Book::default());
     load(&cluster, south, &own, "own").burst(1, 5);
     north.iter().for_each(|index| _ = load(&cluster, *index, &copied, "copied").burst(1, 5));
-    // A stall of the test's disk may have moved the copies away for a while.
-    until_copies_are_on(&cluster, &name);
+    cluster.settled_and("the copies are in the south", |now| north.map(|index| now.shadows[index]) == [Some(south); 2]);
     north.iter().for_each(|index| cluster.kill_node(*index));
     std::thread::sleep(LEASE_OVER);
     hop.refuses(None);
@@ -59,7 +57,7 @@ fn a_survivor_frees_the_mail_of_a_lost_site() {
     until(START, "status warns", || is_alone().then_some(()));
     north.iter().for_each(|index| cluster.restart_node(*index));
     until(START, "deliver-alone has ended", || (!is_alone()).then_some(()));
-    until(START, "all is well", || ctl.run(&["status", "--strict"]).status.success().then_some(()));
+    cluster.settled_and("all is well", |now| now.is_well);
     until_queues_are_empty(&cluster);
     assert_eq!(copied.account(&hop).duplicates, 0);
 }
@@ -71,20 +69,9 @@ pub(super) fn label(cluster: &TestCluster, sites: [&str; 3]) {
 }
 
 /// Copies leave a drained node at once. Otherwise they would follow the labels after 20 seconds.
-fn move_copies(cluster: &TestCluster, from: [usize; 2], to: &str) {
+fn move_copies(cluster: &TestCluster, from: [usize; 2], to: usize) {
     from.iter().for_each(|index| _ = cluster.ctl.ok(&["node", "drain", &cluster.nodes[*index].name]));
-    until_copies_are_on(cluster, to);
+    cluster.settled_and("the copies have moved", |now| from.map(|index| now.shadows[index]) == [Some(to); 2]);
     from.iter().for_each(|index| _ = cluster.ctl.ok(&["node", "resume", &cluster.nodes[*index].name]));
     cluster.wait_healthy();
-}
-
-/// Waits until this node has the copies of all messages of the other nodes.
-fn until_copies_are_on(cluster: &TestCluster, name: &str) {
-    until(2 * START, "the copies have moved", || {
-        let status = cluster.ctl.try_json(&["status"])?;
-        let has_moved =
-            |one: &Value| one["name"] == name || one["shadow"] == name && one["copies_to_move"] == json!([]);
-        status["members"].as_array()?.iter().all(has_moved).then_some(())
-    });
-    (0..3).for_each(|index| until_copied(cluster, index));
 }

@@ -21,13 +21,6 @@ const SCAN_BYTES: usize = 3_000_000;
 const REQUIRED: usize = 2;
 const PREFERRED: usize = 8;
 
-fn until_copied(cluster: &TestCluster, index: usize) {
-    until(COPIED_WITHIN, "another node has every message", || {
-        let (_, page) = cluster.node_page(index, "/metrics");
-        page.lines().any(|line| line == "posthouse_shadow_complete 1").then_some(())
-    });
-}
-
 /// How long the link needs for as many scans.
 fn link_time(scans: usize) -> Duration {
     Duration::from_secs_f64((scans * SCAN_BYTES * 8) as f64 / f64::from(MBIT * 1_000_000))
@@ -61,8 +54,7 @@ fn copies_are_made_as_fast_as_the_link_allows() {
     let hop = NextHop::start(cluster.sink_addr);
     cluster.wait_healthy();
     let links = [0, 1, 2].map(|index| move_behind_link(&mut cluster, index));
-    let index = (cluster.leader() + 1) % 3;
-    until_copied(&cluster, index);
+    let index = (cluster.settled().leader + 1) % 3;
     // All messages wait, so that their copies matter.
     hop.greets(false);
     let book = Book::default();
@@ -94,19 +86,14 @@ fn copies_are_made_as_fast_as_the_link_allows() {
         assert!(required <= link_time(REQUIRED) * 2, "the link was idle");
         assert!(preferred < link_time(PREFERRED), "clients waited for the link");
     }
-    until_copied(&cluster, index);
+    cluster.settled();
 
     links.iter().for_each(|link| link.carries(false));
     load("alone", 2_000).burst(2, 5);
     std::thread::sleep(Duration::from_secs(4));
     load("alone", 2_000).burst(2, 5);
     links.iter().for_each(|link| link.carries(true));
-    // A node that was silent for long gives messages away, and the copies of its empty queue are complete at once. So the
-    // takeover is looked for after that, when all members have the same state.
-    until(COPIED_WITHIN, "it has no message with one copy", || {
-        until_copied(&cluster, index);
-        (cluster.agrees() && cluster.has_no_takeover()).then_some(())
-    });
+    cluster.settled();
     cluster.kill_node(index);
     hop.greets(true);
     let account = book.settle(&hop, QUIET);

@@ -11,7 +11,7 @@ use posthouse_tests::cluster::{START, binary};
 use posthouse_tests::{Book, Load, NextHop, TestCluster, until};
 
 use super::last_copies::shadow_and_third;
-use super::shadow::{QUIET, cluster, load, shadow_of, until_copied, until_queues_are_empty};
+use super::shadow::{QUIET, cluster, load, shadow_of, until_queues_are_empty};
 
 /// The first place with the content of a message, in the files of a node's spool that have this ending.
 fn find_content(cluster: &TestCluster, index: usize, ending: &str) -> Option<(PathBuf, usize)> {
@@ -114,7 +114,7 @@ fn a_damaged_copy_is_mended_before_it_is_the_last() {
         std::thread::sleep(Duration::from_secs(3));
         (restart_and_check(&mut cluster, shadow) == 0).then_some(())
     });
-    until_copied(&cluster, 0);
+    cluster.settled();
     cluster.kill_node(0);
     cluster.restart_node(third);
     allow_takeovers(&cluster);

@@ -38,20 +38,11 @@ fn until_risk(ctl: &Ctl, kind: &str) -> Value {
     })
 }
 
-#[track_caller]
-fn until_all_is_well(ctl: &Ctl) {
-    until(SOON, "status --strict finds nothing", || (run(ctl, "status --strict").0 == 0).then_some(()));
-}
-
 /// A cluster whose printers require two copies.
 fn requiring_copies() -> TestCluster {
     let cluster = TestCluster::start();
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
-    until(START, "each node has a shadow", || {
-        let status = cluster.ctl.try_json(&["status"])?;
-        let is_copied = |member: &Value| member["shadow"] != "" && member["single_copies_cause"] == "";
-        status["members"].as_array()?.iter().all(is_copied).then_some(())
-    });
+    cluster.settled();
     cluster
 }
 
@@ -77,7 +68,7 @@ fn a_disk_that_hangs_is_named(cluster: &mut TestCluster) {
     assert!(risk["node"] == "n2" && risk["cause"].as_str().unwrap().contains("has not returned"), "{risk}");
     std::fs::rename(&probe, &pipe).unwrap();
     let _reader = std::fs::File::options().read(true).write(true).open(&pipe).unwrap();
-    until_all_is_well(&cluster.ctl);
+    cluster.settled_and("all is well", |now| now.is_well);
 }
 
 fn a_clean_stop_is_no_mail_risk(cluster: &mut TestCluster) {
@@ -98,7 +89,7 @@ fn a_clean_stop_is_no_mail_risk(cluster: &mut TestCluster) {
 
     cluster.restart_node(2);
     until(SOON, "the message is deleted", || (run(&ctl, "queue delete --all --yes").0 == 0).then_some(()));
-    until_all_is_well(&ctl);
+    cluster.settled_and("all is well", |now| now.is_well);
 }
 
 fn messages_wait_for_the_quorum(cluster: &mut TestCluster) {
@@ -240,7 +231,7 @@ fn a_connector_that_refuses_all_is_named(cluster: &mut TestCluster) {
     std::fs::write(file("phrase"), "correct horse\n").unwrap();
     ctl.ok(&["backup", "create", &file("backup"), "--passphrase-file", &file("phrase")]);
     assert_eq!(run(&ctl, fix).0, 0);
-    until_all_is_well(&ctl);
+    cluster.settled_and("all is well", |now| now.is_well);
     let outcome = Device::new("127.0.31.7", cluster.nodes[0].smtp).send("alone", "x@partner.example");
     assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
 }

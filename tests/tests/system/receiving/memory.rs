@@ -9,7 +9,7 @@ use base64::Engine as _;
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::clients::tls_dialog::Talk;
-use posthouse_tests::cluster::{Proc, START, Stage, binary};
+use posthouse_tests::cluster::{Proc, Stage, binary};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::{TestCluster, needs, until};
 
@@ -116,9 +116,7 @@ fn large_messages_do_not_raise_memory() {
     cluster.wait_healthy();
     // With `prefer`, a copy that falls behind the client begins again.
     cluster.ctl.ok(&["connector", "set", "printers", "--max-message-size", &limit, "--shadow", "require"]);
-    until(START, "another node gets copies", || {
-        cluster.node_page(0, "/metrics").1.lines().any(|line| line == "posthouse_shadow_complete 1").then_some(())
-    });
+    cluster.settled();
     let cold = resident(&cluster);
     for by in [By::Data, By::Bdat].repeat(if is_full() { 2 } else { 1 }) {
         let rise = rise_during_message(&cluster, by);
