@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::never_retry::OnDrop;
-use posthouse_tests::cluster::Stage;
+use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::stalls::{ran_since, undisturbed};
 use posthouse_tests::{Device, Ledger, Outcome, TestCluster, until};
 use rustix::process::Signal;
@@ -36,9 +36,10 @@ fn nothing_is_lost_by_a_kill_and_a_drain() {
                     let number = next.fetch_add(1, Ordering::SeqCst);
                     let id = format!("message-{number:03}");
                     let source = format!("127.0.31.{}", 1 + number % 250);
+                    let began = Instant::now();
                     match Device::new(&source, target).send(&id, "x@partner.example") {
                         Outcome::Promised(_) => ledger.lock().unwrap().promise(id),
-                        other => failed.lock().unwrap().push((id, other, Instant::now())),
+                        other => failed.lock().unwrap().push((id, other, began)),
                     }
                     std::thread::sleep(Duration::from_millis(60));
                 }
@@ -53,11 +54,11 @@ fn nothing_is_lost_by_a_kill_and_a_drain() {
 
     sent(60);
     let leader = cluster.leader();
-    let killed_at = Instant::now();
     cluster.kill_node(leader);
+    let killed_at = Instant::now();
     let survivors: Vec<String> = (0..3).filter(|&i| i != leader).map(|i| cluster.nodes[i].name.clone()).collect();
     // The exact time is checked below, without other load on the machine.
-    let new_leader = until(Duration::from_secs(10), "another leader", || {
+    let new_leader = until(START, "another leader", || {
         let status = cluster.ctl.try_json(&["cluster", "status"])?;
         status["leader"].as_str().filter(|name| survivors.iter().any(|other| other == name)).map(str::to_owned)
     });
@@ -91,14 +92,10 @@ fn nothing_is_lost_by_a_kill_and_a_drain() {
         ledger.promised(),
         failed.len()
     );
-    for (id, outcome, at) in failed.iter() {
-        println!("  {id}: {outcome:?}, {:?} after the kill", at.saturating_duration_since(killed_at));
-    }
     // Only sessions open on the killed node may fail: at most one for each device.
-    assert!(failed.len() <= DEVICES, "{} sessions failed; {DEVICES} could be open at the kill", failed.len());
+    assert!(failed.len() <= DEVICES, "{DEVICES} sessions could be open at the kill: {failed:?}");
     assert!(
-        failed.iter().all(|(_, outcome, at)| matches!(outcome, Outcome::Broken(_))
-            && at.saturating_duration_since(killed_at) < Duration::from_secs(5)),
+        failed.iter().all(|(_, outcome, began)| matches!(outcome, Outcome::Broken(_)) && *began < killed_at),
         "a session failed that was not open on the killed node: {failed:?}"
     );
 }

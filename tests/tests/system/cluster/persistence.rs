@@ -156,8 +156,7 @@ fn a_damaged_message_is_replaced_by_its_copy() {
     // A takeover would deliver the copy without mending the message.
     cluster.ctl.ok(&["settings", "set", "shadow_takeover_secs=600", "--reason", "test"]);
     cluster.ctl.ok(&["route", "remove", "default", "--yes"]);
-    let is_copied = || http_get(cluster.nodes[0].http, "/metrics").1.contains("posthouse_shadow_complete 1\n");
-    until(SOON, "another node gets copies", || is_copied().then_some(()));
+    cluster.settled();
     leave(&cluster, "damaged");
     // A restart moves data from the log into files that later starts read.
     cluster.kill_node(0);

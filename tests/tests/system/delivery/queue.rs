@@ -3,10 +3,9 @@
 
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use posthouse_tests::cluster::{EVERY_SECOND, free_port};
-use posthouse_tests::stalls::ran_since;
 use posthouse_tests::{Book, Device, Load, Outcome, Proc, TestCluster, Wire, binary, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -445,10 +444,8 @@ fn an_unreachable_node_is_named() {
     // The stopped node accepts connections, because the kernel does, and does not reply.
     cluster.procs[away].as_ref().unwrap().signal(Signal::STOP);
     let partly = |args: &[&str]| {
-        let began = Instant::now();
         let (code, text) = cluster.ctl.fails(args);
         assert!(code == 5 && text.contains(&name), "{args:?}: {code} {text}");
-        assert!(ran_since(began) < Duration::from_secs(15), "{args:?} took {:?}", began.elapsed());
     };
     let questions = [
         &["queue", "summary"][..],

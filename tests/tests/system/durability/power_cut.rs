@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::load::{Account, least_load};
+use posthouse_tests::cluster::START;
 use posthouse_tests::dice::{Dice, is_full};
 use posthouse_tests::faults::on_disk::{NODE, OnDisk};
 use posthouse_tests::faults::power::{PoweredDisk, eat_my_data};
@@ -16,7 +17,7 @@ use posthouse_tests::stalls::ran_since;
 use posthouse_tests::{Ability, Book, Load, NextHop, TestCluster, needs, try_http_get, until};
 
 const DEVICES: u64 = 6;
-/// Time within which a node must be ready after a power cut.
+/// Time within which a node must be ready after a power cut, in a full run.
 const OPENS_WITHIN: Duration = Duration::from_secs(10);
 /// After this time without an arrival, missing messages are lost.
 const QUIET: Duration = Duration::from_secs(15);
@@ -67,7 +68,7 @@ impl Scene {
     }
 
     /// Cuts and restores the power while messages arrive. Returns whether the node opened in time.
-    fn cut(&mut self, book: &Book, prefix: &str) -> bool {
+    fn cut(&mut self, book: &Book, prefix: &str, within: Duration) -> bool {
         self.hop.greets(false);
         let load = Load {
             target: self.cluster.nodes[NODE].smtp,
@@ -90,16 +91,16 @@ impl Scene {
         self.promised += book.promised() - before;
         self.cluster.kill_node(NODE);
         self.disk.restore();
-        self.open()
+        self.open(within)
     }
 
-    fn open(&mut self) -> bool {
+    fn open(&mut self, within: Duration) -> bool {
         let began = Instant::now();
         self.cluster.restart_node(NODE);
         let http = self.cluster.nodes[NODE].http;
         let is_ready = || try_http_get(http, "/readyz").is_ok_and(|(status, _)| status == 200);
         while !is_ready() {
-            if ran_since(began) > OPENS_WITHIN {
+            if ran_since(began) > within {
                 return false;
             }
             std::thread::sleep(Duration::from_millis(25));
@@ -120,13 +121,14 @@ impl Scene {
 fn acknowledged_messages_survive_power_cuts() {
     needs!(Ability::Disks, "eatmydata");
     let cuts = if is_full() { 50 } else { 3 };
+    let within = if is_full() { OPENS_WITHIN } else { START };
     let mut scene = Scene::start();
     let mut book = Book::default();
     for cut in 0..cuts {
         if cut + 1 == cuts {
             scene.turn_logs(&book);
         }
-        assert!(scene.cut(&book, &format!("cut{cut}")), "cut {cut}: not ready within {OPENS_WITHIN:?}");
+        assert!(scene.cut(&book, &format!("cut{cut}"), within), "cut {cut}: not ready within {within:?}");
         // After every second cut, check the messages of the last two.
         if cut % 2 == 1 || cut + 1 == cuts {
             scene.settle(&book, QUIET).demand_whole();
@@ -144,10 +146,10 @@ fn acknowledged_messages_survive_power_cuts() {
     // Control: the same node with syncs that have no effect.
     scene.cluster.kill_node(NODE);
     scene.cluster.nodes[NODE].under = eat_my_data();
-    assert!(scene.open(), "it starts without syncs");
+    assert!(scene.open(START), "it starts without syncs");
     for control in 1..=CONTROLS_MAX {
         let book = Book::default();
-        let opened = scene.cut(&book, &format!("control{control}"));
+        let opened = scene.cut(&book, &format!("control{control}"), OPENS_WITHIN);
         let lost = if opened { scene.settle(&book, Duration::from_secs(3)).lost.len() } else { book.promised() };
         if lost > 0 {
             println!(

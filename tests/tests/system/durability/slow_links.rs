@@ -5,7 +5,6 @@
 use std::time::{Duration, Instant};
 
 use posthouse_tests::cluster::{START, Stage};
-use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::slow_link::SlowLink;
 use posthouse_tests::stalls::ran_since;
 use posthouse_tests::{Book, Load, NextHop, TestCluster, until};
@@ -44,7 +43,6 @@ fn move_behind_link(cluster: &mut TestCluster, index: usize) -> SlowLink {
     link
 }
 
-/// With `POSTHOUSE_TEST_FULL=1`: also upper bounds on the time of the copies.
 #[test]
 #[ignore = "full: CI has copies over a fast link only"]
 fn copies_are_made_as_fast_as_the_link_allows() {
@@ -81,11 +79,8 @@ fn copies_are_made_as_fast_as_the_link_allows() {
         link_time(PREFERRED),
     );
     assert!(required >= link_time(REQUIRED) / 2, "they were not copied over this link");
-    // Short runs share the machine with other tests.
-    if is_full() {
-        assert!(required <= link_time(REQUIRED) * 2, "the link was idle");
-        assert!(preferred < link_time(PREFERRED), "clients waited for the link");
-    }
+    assert!(required <= link_time(REQUIRED) * 2, "the link was idle");
+    assert!(preferred < link_time(PREFERRED), "clients waited for the link");
     cluster.settled();
 
     links.iter().for_each(|link| link.carries(false));

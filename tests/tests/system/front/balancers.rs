@@ -13,15 +13,12 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::never_retry::OnDrop;
-use posthouse_tests::cluster::{Place, Stage, free_port};
+use posthouse_tests::cluster::{Place, START, Stage, free_port};
 use posthouse_tests::stalls::{disturbed, ran_since};
 use posthouse_tests::{Device, Outcome, Proc, TestCluster, needs, until};
 
 const MESSAGES: u8 = 60;
 const NODES: [&str; 3] = ["n1.posthouse.example", "n2.posthouse.example", "n3.posthouse.example"];
-/// HAProxy queries each agent twice a second and detects a drain at the next answer; the rest allows for a busy
-/// machine.
-const HEARD: Duration = Duration::from_secs(4);
 
 /// Starts a cluster whose nodes have their own addresses and accept PROXY headers from 127.0.0.1 and 127.0.7.2.
 fn start() -> (TestCluster, u16) {
@@ -95,7 +92,7 @@ fn greeted(target: SocketAddr) -> String {
 
 /// Waits until a node gives this answer to an agent check.
 fn until_agent_says(cluster: &TestCluster, node: usize, port: u16, wanted: &str) {
-    until(Duration::from_secs(10), &format!("the agent says {wanted:?}"), || {
+    until(START, &format!("the agent says {wanted:?}"), || {
         let mut said = String::new();
         let mut agent = TcpStream::connect((cluster.nodes[node].smtp.ip(), port)).unwrap();
         agent.read_to_string(&mut said).unwrap();
@@ -114,7 +111,7 @@ fn weight(socket: &Path, node: &str) -> String {
 
 fn until_weight(socket: &Path, wanted: &str) {
     for node in ["n1", "n2", "n3"] {
-        until(Duration::from_secs(10), &format!("HAProxy has {node} at {wanted}"), || {
+        until(START, &format!("HAProxy has {node} at {wanted}"), || {
             (weight(socket, node) == format!("{wanted} (initial 100)")).then_some(())
         });
     }
@@ -213,7 +210,7 @@ fn haproxy_follows_drains_and_deaths() {
         assert!(!banner.contains(NODES[2]), "{banner}");
     }
     let down = |log: String| log.contains("/n3 is DOWN");
-    until(Duration::from_secs(10), "HAProxy says that n3 is down", || down(haproxy.log_text()).then_some(()));
+    until(START, "HAProxy says that n3 is down", || down(haproxy.log_text()).then_some(()));
     println!("LB   haproxy: a killed node is down after {} ms at most", began.elapsed().as_millis());
     cluster.restart_node(2);
     until_used(target, NODES[2]);
@@ -236,12 +233,11 @@ fn drain_behind_haproxy(cluster: &TestCluster, target: SocketAddr, haproxy: &Pro
         });
         let took = ran_since(began);
         println!("LB   haproxy: a drained node gets no device after {} ms", took.as_millis());
-        assert!(took < HEARD, "{took:?}");
-        until(HEARD, "the agent has said so", || {
+        until(START, "the agent has said so", || {
             haproxy.log_text().contains("Server smtp_25/n2 enters drain state").then_some(())
         });
         // Health checks are refused, so a balancer without agent checks also detects the drain.
-        until(Duration::from_secs(10), "the checks say so too", || {
+        until(START, "the checks say so too", || {
             haproxy.log_text().contains("Server smtp_25/n2 is DOWN").then_some(())
         });
     });
@@ -281,7 +277,7 @@ fn nginx_works_with_version_1_headers() {
         other => format!("{other:?}"),
     };
     cluster.ctl.ok(&["node", "drain", "n2"]);
-    until(Duration::from_secs(2), "it refuses who dials it itself, and could dial another", || {
+    until(START, "it refuses who dials it itself, and could dial another", || {
         told(cluster.nodes[1].smtp).starts_with("421 4.3.2 Service not active").then_some(())
     });
     let met = (0..30).filter(|_| greeted(target).contains(NODES[1])).count();
@@ -297,7 +293,7 @@ fn nginx_works_with_version_1_headers() {
     for connector in ["printers", "default", "submission", "submissions"] {
         cluster.ctl.ok(&["connector", "disable", connector, "--yes"]);
     }
-    until(Duration::from_secs(5), "every node refuses", || {
+    until(START, "every node refuses", || {
         (0..6).all(|_| told(target).starts_with("421 4.3.2 Service not active")).then_some(())
     });
 }

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::visits::{is_avoided, one_on_each, session_with};
-use posthouse_tests::stalls::{ran_since, undisturbed};
+use posthouse_tests::cluster::START;
+use posthouse_tests::stalls::undisturbed;
 use posthouse_tests::{Device, Outcome, TestCluster, claims, http_get, until};
 use rustix::process::Signal;
 
@@ -111,16 +112,11 @@ fn a_hanging_node_is_invisible_to_devices(cluster: &TestCluster) {
     // The process is stopped, so the kernel still accepts its connections.
     let stopped = (cluster.leader() + 1) % 3;
     cluster.procs[stopped].as_ref().unwrap().signal(Signal::STOP);
-    let mut slowest = Duration::ZERO;
+    // `drills` measures how long these devices wait.
     for index in 0..30 {
-        let began = Instant::now();
         let outcome = device.send(&format!("hang-{index}"), "x@partner.example");
-        slowest = slowest.max(ran_since(began));
         assert!(matches!(outcome, Outcome::Promised(_)), "message {index}: {outcome:?}");
     }
-    println!("30 messages beside a stopped node: slowest session {slowest:?}");
-    // One second for the silent node, another one for the copy there, and a message; the rest allows for a busy machine.
-    assert!(slowest < Duration::from_secs(5), "{slowest:?}");
     cluster.procs[stopped].as_ref().unwrap().signal(Signal::CONT);
     until(Duration::from_secs(30), "the node is used again", || {
         let (_, text) = http_get(cluster.front_http, "/readyz?verbose");
@@ -163,7 +159,7 @@ fn a_drained_node_keeps_only_its_sessions(cluster: &TestCluster) {
 fn a_front_starts_without_the_cluster(cluster: &mut TestCluster) {
     cluster.wait_healthy();
     let known = cluster.path().join("front/data/backends.json");
-    until(Duration::from_secs(10), "the set of backends is kept on disk", || known.exists().then_some(()));
+    until(START, "the set of backends is kept on disk", || known.exists().then_some(()));
     let mut front = cluster.front.take().unwrap();
     assert_eq!(front.terminate(), Some(0), "SIGTERM ends a front cleanly");
     drop(front);

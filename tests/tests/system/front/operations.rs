@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use posthouse_tests::clients::dialog::Dialog;
-use posthouse_tests::cluster::free_port;
+use posthouse_tests::cluster::{START, free_port};
 use posthouse_tests::needs::skip;
 use posthouse_tests::stalls::undisturbed;
 use posthouse_tests::{
@@ -305,7 +305,7 @@ fn a_successor_that_dies_early_changes_nothing(cluster: &mut TestCluster) {
             late.signal(signal);
             until(Duration::from_secs(20), "it is gone", || late.child.try_wait().unwrap());
             let log = cluster.front.as_ref().unwrap();
-            until(Duration::from_secs(5), "the front goes on", || {
+            until(START, "the front goes on", || {
                 log.log_text().contains("a successor did not come to serve").then_some(())
             });
             assert_eq!(cluster.local_ctl("front/front.sock").json(&["status"])["kind"], "front", "{name}");
@@ -466,18 +466,14 @@ fn a_drained_front_still_serves(cluster: &TestCluster) {
         (http_get(cluster.front_http, "/readyz").0 == 200).then_some(())
     });
     cluster.ctl.ok(&["front", "drain", "front1"]);
-    until(Duration::from_secs(5), "/readyz says no", || {
-        (http_get(cluster.front_http, "/readyz").0 == 503).then_some(())
-    });
+    until(START, "/readyz says no", || (http_get(cluster.front_http, "/readyz").0 == 503).then_some(()));
     assert_eq!(http_get(cluster.front_http, "/livez").0, 200);
     let outcome = Device::new("127.0.31.7", cluster.smtp).send("drained", "x@partner.example");
     assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
     cluster.ctl.ok(&["front", "resume", "front1"]);
-    until(Duration::from_secs(5), "/readyz says yes", || {
-        (http_get(cluster.front_http, "/readyz").0 == 200).then_some(())
-    });
+    until(START, "/readyz says yes", || (http_get(cluster.front_http, "/readyz").0 == 200).then_some(()));
     cluster.ctl.ok(&["node", "set", "n2", "--weight", "3"]);
-    let found = until(Duration::from_secs(10), "the front reports the weight", || {
+    let found = until(START, "the front reports the weight", || {
         let found = cluster.ctl.json(&["front", "backends"]);
         let n2 = found["backends"].as_array()?.iter().find(|backend| backend["node"] == "n2")?.clone();
         (n2["weight"] == 3).then_some(n2)

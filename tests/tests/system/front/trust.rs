@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::grpc::{self, OK, PERMISSION_DENIED};
-use posthouse_tests::cluster::Stage;
+use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::stalls::undisturbed;
 use posthouse_tests::{Device, Outcome, TestCluster, needs, try_http_get, until};
 
@@ -189,13 +189,13 @@ fn signed_headers_cannot_be_replayed() {
     let shown = cluster.ctl.json(&["front", "show", "front1"]);
     let key_id = shown["key_ids"][0].as_str().unwrap().to_owned();
     let unknown = with_unknown_key(&between.steal(), &key_id);
-    let (status, page) = until(Duration::from_secs(10), "an unknown key makes the node unready", || {
+    let (status, page) = until(START, "an unknown key makes the node unready", || {
         assert_eq!(answer(node.smtp, &unknown), "");
         let (status, page) = try_http_get(node.http, "/readyz?verbose").ok()?;
         (status == 503).then_some((status, page))
     });
     assert!(page.contains("signs with key"), "{status}: {page}");
-    until(Duration::from_secs(5), "the front knows", || line(&cluster, "n3").contains("signs with key").then_some(()));
+    until(START, "the front knows", || line(&cluster, "n3").contains("signs with key").then_some(()));
     let outcome = Device::new("127.0.31.7", cluster.smtp).send("unknown-key", "x@partner.example");
     assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
     until_in(&cluster, "n3");
@@ -204,7 +204,7 @@ fn signed_headers_cannot_be_replayed() {
     // Direct clients get a reply.
     let of_device = between.steal_of_device(cluster.smtp);
     cluster.ctl.ok(&["node", "drain", "n3"]);
-    until(Duration::from_secs(5), "a device that comes by itself is told", || {
+    until(START, "a device that comes by itself is told", || {
         let told = Device::new("127.0.31.7", node.smtp).send("by-itself", "x@partner.example");
         matches!(&told, Outcome::Refused(reply) if reply.starts_with("421 4.3.2 Service not active")).then_some(())
     });
@@ -272,11 +272,11 @@ fn one_id_finds_a_session_in_every_log() {
     let found = cluster.ctl.json(&["message", "trace", "--session-id", &id]);
     let messages = found["messages"].as_array().unwrap();
     assert!(messages.len() == 1 && messages[0]["id"] == traced["messages"][0]["id"], "{found}");
-    until(Duration::from_secs(5), "the front's log has it", || {
+    until(START, "the front's log has it", || {
         let log = cluster.front.as_ref().unwrap().log_text();
         log.lines().any(|line| line.contains(&id) && line.contains("session opened")).then_some(())
     });
-    until(Duration::from_secs(5), "a node's log has it", || {
+    until(START, "a node's log has it", || {
         let logs = cluster.procs.iter().flatten().map(posthouse_tests::Proc::log_text);
         let having: Vec<_> = logs.filter(|log| log.contains(&id)).collect();
         assert!(having.len() < 2, "two nodes had the session");

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use posthouse_tests::cluster::START;
 use posthouse_tests::{Device, Outcome, TestCluster, Wire, until};
 use serde_json::Value;
 
@@ -118,7 +119,7 @@ fn devices_are_listed_by_connector_and_time() {
     assert!(["127.70.0.1", "127.70.0.2", "127.0.31.7"].iter().all(|source| sends(&cluster, 0, source, OUTSIDE)));
     // Records have whole milliseconds.
     let moved = Timestamp::now() + Duration::from_millis(2);
-    until(Duration::from_secs(1), "that time has come", || (Timestamp::now() > moved).then_some(()));
+    until(START, "that time has come", || (Timestamp::now() > moved).then_some(()));
     assert!(["127.70.0.2", "127.70.0.3"].iter().all(|source| sends(&cluster, 1, source, OUTSIDE)));
     for (flags, expected) in [
         ("--new".to_owned(), "127.70.0.3\n127.70.0.2\n127.70.0.1\n"),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use posthouse_tests::{TestCluster, Wire, until};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
 #[ignore = "extended: a quick test covers its subject"]

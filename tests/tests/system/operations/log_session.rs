@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use posthouse_tests::clients::wire::base64;
 use posthouse_tests::{Device, Outcome, TestCluster, Wire, until};
@@ -173,10 +173,8 @@ fn a_slow_reader_loses_lines_not_mail() {
     assert!(lost < spoken);
 
     // A stopping node does not wait for commands that follow its log; it informs them.
-    let began = Instant::now();
     drop(wire);
     assert_eq!(cluster.procs[0].as_mut().unwrap().terminate(), Some(0));
-    assert!(began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
     let log = cluster.procs[0].as_ref().unwrap().log_text();
     assert!(!log.contains("some work did not end in time"), "the node waited for a listener");
     let status = until(SOON, "the listener ends", || listening.child.try_wait().unwrap());

@@ -6,6 +6,7 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use posthouse_tests::cluster::START;
 use posthouse_tests::{Device, Outcome, TestCluster, Wire, claims, http_get, needs, repository, try_http_get, until};
 
 /// The names of the metric families in a page.
@@ -92,7 +93,7 @@ fn a_stopping_node_is_live_and_not_ready(cluster: &mut TestCluster) {
     let stopped = cluster.procs[1].take();
     std::thread::scope(|scope| {
         scope.spawn(move || assert_eq!(stopped.unwrap().terminate(), Some(0)));
-        until(Duration::from_secs(10), "/readyz says that the node stops", || {
+        until(START, "/readyz says that the node stops", || {
             let (status, text) = try_http_get(http, "/readyz?verbose").ok()?;
             (status == 503 && text.contains("[-]shutdown failed")).then_some(())
         });

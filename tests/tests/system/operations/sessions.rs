@@ -9,7 +9,7 @@ use posthouse_tests::faults::on_disk::on_disk;
 use posthouse_tests::{Ability, TestCluster, Wire, claims, needs, until};
 use serde_json::Value;
 
-const SOON: Duration = Duration::from_secs(10);
+const SOON: Duration = Duration::from_secs(30);
 const FAREWELL: &str = "421 4.3.2 Service not available, closing transmission channel [";
 
 /// The listed sessions of `source`.

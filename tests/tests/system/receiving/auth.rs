@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use posthouse_tests::clients::tls_dialog::{Talk, Waiting};
+use posthouse_tests::cluster::START;
 use posthouse_tests::tools::python;
 use posthouse_tests::{TestCluster, Wire, needs, repository, until};
 use rustix::process::Signal;
@@ -121,9 +122,7 @@ fn revoked_passwords_end_open_sessions() {
     assert!(log_in("on", "127.0.98.7", 587).starts_with(WRONG));
     assert!(log_in("until", "127.0.98.7", 587).starts_with(OK));
     ctl.ok(&["credential", "set", "until", "--expires", "1s"]);
-    until(Duration::from_secs(10), "the credential expires", || {
-        log_in("until", "127.0.98.7", 587).starts_with(WRONG).then_some(())
-    });
+    until(START, "the credential expires", || log_in("until", "127.0.98.7", 587).starts_with(WRONG).then_some(()));
 
     // No log contains either password.
     let logs: String = cluster.procs.iter().flatten().map(posthouse_tests::Proc::log_text).collect();

@@ -1,9 +1,8 @@
 //! A connector that is created on one node works on every node.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::time::Duration;
-
 use posthouse_tests::clients::dialog::Dialog;
+use posthouse_tests::cluster::START;
 use posthouse_tests::{TestCluster, until};
 
 const MAIL: &str = "MAIL FROM:<a@corp.example>";
@@ -99,7 +98,7 @@ fn a_new_connector_works_on_every_node() {
         assert_eq!(explained["verdict"], "accept");
         assert!(explained["candidates"].as_array().unwrap().len() >= 2, "the losers are named: {explained}");
     }
-    let status = until(Duration::from_secs(10), "all members have applied the same entries", || {
+    let status = until(START, "all members have applied the same entries", || {
         let status = cluster.ctl.json(&["cluster", "status"]);
         let members = status["members"].as_array()?.clone();
         let same = members.iter().all(|member| member["applied"] == members[0]["applied"]);
@@ -134,7 +133,7 @@ fn a_new_connector_works_on_every_node() {
     let entry = listed["entries"].as_array().unwrap().iter().find(|entry| entry["range"] == "127.0.40.20").unwrap();
     assert_eq!((&entry["note"], &entry["owner"], &entry["ticket"]), (&"loan".into(), &"anna".into(), &"CHG-7".into()));
     for node in &cluster.nodes {
-        until(Duration::from_secs(10), "the loan is over", || {
+        until(START, "the loan is over", || {
             let mut dialog = Dialog::connect("127.0.40.20".parse().unwrap(), node.smtp).unwrap();
             assert!(dialog.reply().unwrap().starts_with("220 erp relay"), "it falls to nobody else");
             dialog.command("EHLO device.example").unwrap();

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::io::Result;
-use std::time::Duration;
 
+use posthouse_tests::cluster::START;
 use posthouse_tests::{TestCluster, Wire, claims, repository, until};
 
 #[test]
@@ -117,7 +117,7 @@ fn each_printed_fix_works(cluster: &TestCluster) {
             word => word,
         };
         ctl.follow(&fix.split(' ').map(fill).collect::<Vec<_>>().join(" "), "connector set");
-        until(Duration::from_secs(10), fix, || device.send(cluster, &client).ok());
+        until(START, fix, || device.send(cluster, &client).ok());
         followed.push_str(fix);
     }
 
@@ -137,7 +137,7 @@ fn a_limit_shows_in_the_list_of_devices(cluster: &TestCluster) {
     let client = "127.0.77.3";
     create(cluster, "narrow", client, "--max-inbound-connection-per-source 2");
     assert!(Device { connections: 3, ..SOUND }.send(cluster, client).is_err());
-    until(Duration::from_secs(10), "a single message passes", || SOUND.send(cluster, client).ok());
+    until(START, "a single message passes", || SOUND.send(cluster, client).ok());
     let shown = cluster.ctl.until_it_says(&format!("device show {client}"), "scan@corp.example");
     assert!(shown.contains("too many open sessions") && !shown.contains('{'), "{shown}");
     assert!(shown.lines().any(|line| line.starts_with("day") && line.matches('-').count() == 2), "{shown}");

@@ -9,6 +9,21 @@ use posthouse_tests::clients::wire::base64;
 use posthouse_tests::{TestCluster, Wire, claims, http_get, until};
 use rustix::process::Signal;
 
+/// Shorter than the minute in which nodes count, and than the timeout of an idle session.
+const SOON: Duration = Duration::from_secs(30);
+
+/// Repeats a wrong login until a node defers it. The tries are too few to reach a limit by themselves.
+#[track_caller]
+fn until_put_off(what: &str, log_in: impl Fn() -> Vec<String>) {
+    until(SOON, &format!("the node puts {what} off"), || {
+        if log_in()[0].starts_with("454 4.7.0") {
+            return Some(());
+        }
+        std::thread::sleep(SOON / 10);
+        None
+    });
+}
+
 /// Opens a session and sends `EHLO`. The error is the refusal.
 fn open(source: &str, target: std::net::SocketAddr) -> Result<Dialog, String> {
     let mut dialog = Dialog::connect(source.parse().unwrap(), target).map_err(|error| error.to_string())?;
@@ -92,9 +107,7 @@ fn password_guessing_is_limited_on_every_node(cluster: &TestCluster) {
         }
     });
     for node in &cluster.nodes {
-        until(Duration::from_secs(5), "the node puts the address off", || {
-            guess("127.0.51.1", node.smtp, 1)[0].starts_with("454 4.7.0").then_some(())
-        });
+        until_put_off("the address", || guess("127.0.51.1", node.smtp, 1));
         assert!(guess("127.0.51.2", node.smtp, 1)[0].starts_with("535 5.7.3"), "another address answers for itself");
         let page = http_get(node.http, "/metrics").1;
         let counted = |words: &[&str]| page.lines().any(|line| words.iter().all(|word| line.contains(word)));
@@ -112,9 +125,7 @@ fn password_guessing_is_limited_on_every_node(cluster: &TestCluster) {
         log_in("127.0.51.3", node.smtp, of("scanner", 0..1).cycle().take(20));
     }
     for node in &cluster.nodes {
-        until(Duration::from_secs(5), "the node puts the name off", || {
-            log_in("127.0.51.3", node.smtp, of("erp", 99..100))[0].starts_with("454 4.7.0").then_some(())
-        });
+        until_put_off("the name", || log_in("127.0.51.3", node.smtp, of("erp", 99..100)));
         assert!(log_in("127.0.51.3", node.smtp, of("scanner", 0..1))[0].starts_with("535 5.7.3"), "the others go on");
     }
 }
@@ -179,9 +190,7 @@ fn rate_and_connection_limits_are_cluster_wide(cluster: &TestCluster) {
         (0..6).map(|index| open("127.0.50.9", cluster.nodes[index % 3].smtp).expect("one of six")).collect();
     let full = "421 4.3.2 The maximum number of concurrent server connections has exceeded a per-source limit";
     for node in &cluster.nodes {
-        let reply = until(Duration::from_secs(5), "the other nodes' sessions are known", || {
-            open("127.0.50.9", node.smtp).err()
-        });
+        let reply = until(SOON, "the other nodes' sessions are known", || open("127.0.50.9", node.smtp).err());
         assert!(reply.starts_with(full) && reply.ends_with(']'), "{reply}");
     }
     let counted = |reason: &str| -> f64 {
@@ -193,7 +202,7 @@ fn rate_and_connection_limits_are_cluster_wide(cluster: &TestCluster) {
     assert!((counted("message_rate") - f64::from(refused)).abs() < 0.5, "{}", counted("message_rate"));
     assert!(counted("max_connections_per_source") >= 3.0);
     drop(held);
-    until(Duration::from_secs(5), "there is room again", || open("127.0.50.9", cluster.nodes[0].smtp).ok());
+    until(SOON, "there is room again", || open("127.0.50.9", cluster.nodes[0].smtp).ok());
 }
 
 const TOO_MANY: &str = "421 4.3.2 The maximum number of concurrent server connections has exceeded a limit";
@@ -208,16 +217,14 @@ fn a_node_without_the_others_counts_alone(cluster: &TestCluster) {
     let one = |number: usize, node: usize| open(&format!("127.0.54.{number}"), cluster.nodes[node].smtp);
     let mut held: Vec<Dialog> = (0..6).map(|number| one(1 + number, number % 3).expect("one of six")).collect();
     for node in 0..3 {
-        let refused = until(Duration::from_secs(5), "the other nodes' sessions are known", || one(20, node).err());
+        let refused = until(SOON, "the other nodes' sessions are known", || one(20, node).err());
         assert!(refused.starts_with(TOO_MANY) && refused.ends_with(']'), "{refused}");
     }
     // The other nodes are stopped, so this node counts only its own two of the six sessions.
     for other in [1, 2] {
         cluster.procs[other].as_ref().unwrap().signal(Signal::STOP);
     }
-    held.extend((30..34).map(|number| {
-        until(Duration::from_secs(10), "the silent nodes' sessions are forgotten", || one(number, 0).ok())
-    }));
+    held.extend((30..34).map(|number| until(SOON, "the silent nodes' sessions are forgotten", || one(number, 0).ok())));
     let refused = one(34, 0).err().expect("its own limit holds");
     assert!(refused.starts_with(TOO_MANY), "{refused}");
 }
@@ -337,10 +344,8 @@ fn one_session_at_a_time_fits_a_limit_of_one(cluster: &TestCluster) {
         }
     }
     assert!(refused.len() <= LATE, "{refused:?}");
-    let held = until(Duration::from_secs(10), "a session", || open("127.0.53.7", cluster.smtp).ok());
-    let second = until(Duration::from_secs(10), "a second session at the same time is refused", || {
-        open("127.0.53.7", cluster.smtp).err()
-    });
+    let held = until(SOON, "a session", || open("127.0.53.7", cluster.smtp).ok());
+    let second = until(SOON, "a second session at the same time is refused", || open("127.0.53.7", cluster.smtp).err());
     assert!(second.starts_with("421 4.3.2"), "{second}");
     drop(held);
     // The same applies behind a proxy that uses XCLIENT.
@@ -384,9 +389,15 @@ fn slow_clients_cost_bounded_time_and_memory() {
         let held = node.resident() / 1024;
         (clients.into_iter().map(|(within, client)| (within, client.join().unwrap())).collect::<Vec<_>>(), held)
     });
+    let handshakes = outcomes.iter().filter(|(within, _)| matches!(within, Within::Handshake));
+    let first_handshake = handshakes.map(|(_, (took, _))| took).min().unwrap();
     for (within, (took, said)) in &outcomes {
-        let (least, most) = if matches!(within, Within::Handshake) { (25, 40) } else { (3, 12) };
-        assert!((least..most).contains(&took.as_secs()), "{within:?}: {took:?}");
+        // The connector's timeout ends a session before the longer timeout of a handshake would.
+        let is_right = match within {
+            Within::Handshake => took.as_secs() >= 25,
+            _ => took.as_secs() >= 3 && took < first_handshake,
+        };
+        assert!(is_right, "{within:?}: {took:?}, and the first handshake ended after {first_handshake:?}");
         match within {
             Within::Handshake => {}
             _ => assert!(said.starts_with("421 4.7.0 Timeout waiting for client input"), "{within:?}: {said}"),

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::wire::base64;
+use posthouse_tests::cluster::START;
 use posthouse_tests::{TestCluster, Trust, Wire, http_get, repository, until};
 
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -765,7 +766,7 @@ fn absence(cluster: &mut TestCluster, scene: &Scene) {
     cluster.ctl.ok(&["connector", "enable", "submissions"]);
 
     cluster.ctl.ok(&["node", "drain", "n3"]);
-    let (mut wire, told) = until(Duration::from_secs(5), "the drained node refuses", || {
+    let (mut wire, told) = until(START, "the drained node refuses", || {
         let mut wire = Wire::connect("127.0.9.9".parse().unwrap(), cluster.nodes[2].smtp).unwrap();
         let told = wire.reply().unwrap();
         (!told.starts_with("220")).then_some((wire, told))

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use posthouse_tests::clients::tls_dialog::{Talk, Waiting};
+use posthouse_tests::cluster::START;
 use posthouse_tests::tools::days_later;
 use posthouse_tests::{TestCluster, claims, http_get, needs, until};
 
@@ -210,7 +211,7 @@ fn certificates_are_imported_and_renewed(cluster: &TestCluster) {
     let explained = ctl.json(&["explain", "ip", "127.0.9.9", "--port", "587", "--tls"]);
     assert!(explained["verdict"] == "reject" && explained.to_string().contains("tls-certificate-name"), "{explained}");
     // The other connectors still work, so the node stays ready.
-    until(Duration::from_secs(10), "/readyz names it", || {
+    until(START, "/readyz names it", || {
         let (code, page) = http_get(cluster.nodes[0].http, "/readyz?verbose");
         (code == 200 && page.contains("[!]tls degraded: connector")).then_some(())
     });
@@ -283,7 +284,7 @@ fn a_context_of_another_cluster_is_named(cluster: &TestCluster) {
         code == 5 && said.contains("this context belongs to another cluster") && said.contains(&rpc),
         "{code} {said}"
     );
-    let line: serde_json::Value = until(Duration::from_secs(5), "the node logs it", || {
+    let line: serde_json::Value = until(START, "the node logs it", || {
         let log = cluster.procs[0].as_ref().unwrap().log_text();
         let line = log.lines().find(|line| line.contains("the caller belongs to another cluster"))?;
         serde_json::from_str(line).ok()
