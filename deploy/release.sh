@@ -41,6 +41,7 @@ check_sources() {
     done
     grep -qxE "## $version \([0-9]{4}-[0-9]{2}-[0-9]{2}\)" "$root/CHANGELOG.md" ||
         fail "CHANGELOG.md has no heading \"## $version (YYYY-MM-DD)\""
+    ! grep -E '^\s*[^#[:space:]]' "$root/tests/flaky.txt" >&2 || fail "tests/flaky.txt lists flaky tests: mend their causes"
     [ -n "$programs" ] || return 0
     for name in posthouse posthousectl; do
         found=$("$programs/$name" --version) || fail "$programs/$name does not run"

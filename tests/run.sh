@@ -11,6 +11,9 @@ Usage: tests/run.sh [--extended | --full]
 Checks format and lints, and runs the unit tests and the quick system tests. Without root it names the tests that it
 skipped. It ends with the minutes of each step, and the tests that took the most processor time.
 
+With nextest, a failed test is repeated once, alone, unless it has found a lost, altered, repeated or wrongly relayed
+message, or a panic. If the repeat passes, the gate passes and ends with "FLAKY: NAME".
+
   --extended   run the rest of CI instead, as root: the other system tests, the simulation, booted machines, the previous
                release, large servers, a browser, measured times, runs under load, licences and the quickstart
   --full       run what CI leaves out instead, as root: the documentation of the code, the tests of the size `full`,
@@ -51,20 +54,22 @@ finish() {
     local status=$?
     [ -z "$background" ] || kill -- "-$background" 2>/dev/null || true
     printf '\n== %s\n' "$([ $status = 0 ] && echo passed || echo FAILED)"
-    sort "$POSTHOUSE_GATE"
+    sort -u "$POSTHOUSE_GATE"
     echo "Minutes"
     printf '%s%s\n' "$steps" "$SECONDS" | awk '
         NR > 1 { printf "%7.1f  %s\n", ($1 - began) / 60, name }
         { began = $1; name = substr($0, length($1) + 2) }
         END { printf "%7.1f  in all\n", began / 60 }'
-    if [ -e "$work/times" ]; then
+    if [ -e "$POSTHOUSE_TIMES" ]; then
         echo "Seconds of the 30 costliest tests, with the programs that they waited for: processor, elapsed"
-        awk '$5 == "--exact" { print $1 + $2, $3, $6 }' "$work/times" | sort -rn | awk '
+        awk '$5 == "--exact" { print $1 + $2, $3, $6 }' "$POSTHOUSE_TIMES" | sort -rn | awk '
             { processor += $1; elapsed += $2 }
             NR <= 30 { printf "%7.0f %7.0f  %s\n", $1, $2, $3 }
             END { printf "%7.0f %7.0f  all tests\n", processor, elapsed }'
-    elif [ $status = 0 ]; then
-        echo "The times of the tests are listed only with nextest: cargo install --locked cargo-nextest"
+    fi
+    if [ -e "$logs/verdicts" ]; then
+        echo "The logs of the failed tests are in $logs. A flaky test belongs in tests/flaky.txt until its cause is mended."
+        sort "$logs/verdicts"
     fi
     rm -rf "$work"
 }
@@ -72,6 +77,7 @@ finish() {
 # Outside the clone, so that a machine that built once stays quick.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}
 tools=$cache/posthouse-test-tools
+logs=$cache/posthouse-gate/logs/$(date +%Y%m%d-%H%M%S)-$$
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$cache/posthouse-target}"
 
 # named SIZES: the names of the tests whose size matches this regular expression. Each test states its own size.
@@ -84,7 +90,10 @@ prepare() {
     work=$(mktemp -d)
     # tests/src/needs.rs lists skipped tests here, and fails a test whose program is missing.
     export POSTHOUSE_GATE=$work/skipped
+    export POSTHOUSE_TIMES=$work/times
     touch "$POSTHOUSE_GATE"
+    mkdir -p "${logs%/*}"
+    find "${logs%/*}" -mindepth 1 -maxdepth 1 -mtime +30 -exec rm -r {} +
     trap finish EXIT
     trap 'exit 130' INT
     trap 'exit 143' TERM HUP
@@ -124,8 +133,8 @@ at_most() {
     echo $(($2 < $1 ? $2 : $1))
 }
 
-# The clusters of all tests share one disk. A test group of nextest cannot be their limit: with more threads than the group
-# has, nextest may never start a test that requires two threads, nor the tests after it.
+# A test group of nextest cannot be this limit: with more threads than the group has, nextest may never start a test that
+# requires two threads, nor the tests after it.
 long_tests_at_once=$(at_most 4 $((($(nproc) * 3 + 1) / 2)))
 
 # run_tests THREADS [ARGUMENTS]: runs the tests that these arguments of libtest select, so many at a time.
@@ -134,12 +143,10 @@ run_tests() {
     shift
     step "tests"
     if has_nextest; then
-        # Otherwise its store is in the clone.
-        printf '[store]\ndir = "%s"\n' "$work" | cat - tests/nextest.toml >"$work/nextest.toml"
-        cargo nextest run --binaries-metadata "$work/binaries.json" --no-fail-fast \
-            --config "target.'cfg(unix)'.runner = ['/usr/bin/time', '-qao', '$work/times', '-f', '%U %S %e %C']" \
-            --config-file "$work/nextest.toml" --test-threads "$threads" -- "$@"
+        tests/gate/nextest.sh "$work/binaries.json" "$logs" "$threads" "$@"
     else
+        echo "NOTE without nextest no failed test is repeated, and no times are listed:" \
+            "cargo install --locked cargo-nextest" >>"$POSTHOUSE_GATE"
         # Only nextest can run some tests alone and others side by side.
         [[ ${1:-} != *ignored ]] || threads=1
         with_lints cargo test --locked --workspace --profile first-look --no-fail-fast -- --test-threads "$threads" "$@"
@@ -171,7 +178,7 @@ quick() {
     shellcheck --external-sources --severity=warning .ci/run deploy/*.sh deploy/*/*.sh tests/*.sh tests/*/*.sh
     "$tools/venv/bin/ruff" check --quiet --config tests/ruff.toml tests deploy docs/site
     "$tools/venv/bin/mypy" --strict --ignore-missing-imports --no-error-summary --cache-dir "$tools/mypy" \
-        tests/content tests/mistakes deploy/*.py docs/site
+        tests/content tests/gate tests/mistakes deploy/*.py docs/site
     NODE_PATH=$tools/node_modules "$tools/node_modules/.bin/eslint" --config tests/browser/eslint.cjs \
         node/console/assets tests/browser tests/content
     "$tools/node_modules/.bin/tsc" --noEmit --allowJs --checkJs --strict --target es2022 \

@@ -42,6 +42,7 @@ jobs:
         with:
           path: |
             ~/.cache/posthouse-*
+            !~/.cache/posthouse-gate
             !~/.cache/posthouse-machine*
             ~/.cargo/registry
           key: ${{ runner.os }}-${{ matrix.size }}-${{ hashFiles('Cargo.lock', 'deploy/rocksdb.sh', 'tests/*.sh') }}
@@ -88,3 +89,16 @@ jobs:
           # The cache is saved without root.
           trap 'sudo chown -R "$USER" ~/.cache ~/.cargo' EXIT
           sudo -E env "PATH=$PATH" "HOME=$HOME" bash -c "$COMMAND"
+
+      # Also after a run that has passed, because a test may have been flaky. Names of artifacts' files cannot have colons.
+      - name: Pack the logs of failed tests
+        if: always()
+        run: |
+          logs=~/.cache/posthouse-gate/logs
+          if [ -n "$(ls "$logs")" ]; then tar -czf "$RUNNER_TEMP/logs.tar.gz" -C "$logs" .; fi
+      - uses: actions/upload-artifact@v7
+        if: always()
+        with:
+          name: logs-${{ matrix.size }}
+          path: ${{ runner.temp }}/logs.tar.gz
+          if-no-files-found: ignore

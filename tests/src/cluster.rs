@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::faults::netns::{in_namespace, inside};
 use crate::scratch::{Scratch, spare_ballast};
-use crate::strict_log::repeated_key;
+use crate::strict_log::{demand_no_panic, repeated_key};
 use crate::wait::{CTL_CALLS, report, until};
 
 /// Time limit for the start of a process on a busy machine.
@@ -145,7 +145,7 @@ impl Proc {
     }
 
     pub fn log_text(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
+        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 }
 
@@ -167,12 +167,13 @@ impl Drop for Proc {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        let text = self.log_text();
+        demand_no_panic(&self.name, &text);
         if std::thread::panicking() {
-            let text = self.log_text();
             let tail: Vec<&str> = text.lines().rev().take(25).collect();
             eprintln!("---- the end of {}'s log", self.name);
             tail.iter().rev().for_each(|line| eprintln!("{line}"));
-        } else if let Some(line) = repeated_key(&self.log_text()) {
+        } else if let Some(line) = repeated_key(&text) {
             panic!("the log of {} has a line that programs misread: {line}", self.name);
         }
     }

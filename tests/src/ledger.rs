@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::Harm;
 use crate::cluster::TestCluster;
 use crate::wait::until;
 
@@ -44,7 +45,14 @@ impl Ledger {
             missing = absent.cloned().collect();
             (missing.is_empty() || began.elapsed() > deadline).then_some(())
         });
-        assert!(missing.is_empty(), "LOST {} of {} promised messages: {missing:?}", missing.len(), self.promised.len());
+        Harm::Lost.rule_out(|| {
+            assert!(
+                missing.is_empty(),
+                "LOST {} of {} promised messages: {missing:?}",
+                missing.len(),
+                self.promised.len()
+            );
+        });
         let arrived = arrived(cluster);
         let copies: Vec<usize> = self.promised.iter().map(|id| arrived.get(id).copied().unwrap_or(0)).collect();
         let twice = copies.iter().map(|copies| copies.saturating_sub(1)).sum();

@@ -8,6 +8,7 @@ use std::path::Path;
 use rustix::fs::{FsWord, StatVfsMountFlags};
 use tempfile::TempDir;
 
+use crate::harm::logs_of_test;
 use crate::needs::note;
 
 /// The tmpfs that every user of Linux may write to.
@@ -51,6 +52,23 @@ impl Scratch {
 
     pub fn path(&self) -> &Path {
         self.0.path()
+    }
+}
+
+impl Drop for Scratch {
+    /// After a failure, gives the gate the logs of all processes.
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        let Some(kept) = logs_of_test() else { return };
+        let kept = kept.join(self.path().file_name().unwrap());
+        _ = std::fs::create_dir(&kept);
+        for entry in std::fs::read_dir(self.path()).into_iter().flatten().flatten() {
+            if entry.path().extension().is_some_and(|ending| ending == "log") {
+                _ = std::fs::copy(entry.path(), kept.join(entry.file_name()));
+            }
+        }
     }
 }
 

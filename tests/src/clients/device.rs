@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use crate::clients::dialog::Dialog;
+use crate::harm::is_expected;
 
 /// The result of sending one message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +17,15 @@ pub enum Outcome {
     NoBanner(String),
     /// The connection ended during the dialogue.
     Broken(String),
+}
+
+impl Outcome {
+    /// Panics unless the message was refused with a reply of this beginning.
+    #[track_caller]
+    pub fn demand_refusal(&self, expected: &str) {
+        let is_right = matches!(self, Self::Promised(reply) | Self::Refused(reply) if is_expected(reply, expected));
+        assert!(is_right, "{self:?} instead of {expected:?}");
+    }
 }
 
 /// The result of one message and its connection.

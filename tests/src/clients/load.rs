@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::Harm;
 use crate::clients::wire::Wire;
 use crate::dice::Dice;
 use crate::servers::next_hop::NextHop;
@@ -123,8 +124,19 @@ impl Account {
     #[track_caller]
     pub fn demand_whole(&self) {
         let some = |ids: &[String]| ids.iter().take(5).cloned().collect::<Vec<_>>();
-        assert!(self.lost.is_empty(), "LOST {} of {}: {:?} …", self.lost.len(), self.promised, some(&self.lost));
-        assert!(self.altered.is_empty(), "ALTERED {}: {:?} …", self.altered.len(), some(&self.altered));
+        Harm::Lost.rule_out(|| {
+            assert!(self.lost.is_empty(), "LOST {} of {}: {:?} …", self.lost.len(), self.promised, some(&self.lost));
+        });
+        Harm::Altered.rule_out(|| {
+            assert!(self.altered.is_empty(), "ALTERED {}: {:?} …", self.altered.len(), some(&self.altered));
+        });
+    }
+
+    /// Panics unless each message has arrived unchanged, and none more often than this.
+    #[track_caller]
+    pub fn demand_at_most(&self, times: usize) {
+        self.demand_whole();
+        Harm::Repeated.rule_out(|| assert!(self.most <= times, "REPEATED: a message has arrived {} times", self.most));
     }
 }
 

@@ -15,6 +15,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use socket2::{Domain, Socket, Type};
 
 use crate::cluster::TestCluster;
+use crate::harm::is_expected;
 
 /// Time limit for a reply, longer than any tarpit interval of a default connector.
 pub const PATIENCE: Duration = Duration::from_secs(30);
@@ -214,7 +215,7 @@ impl Wire {
     /// When it begins otherwise.
     pub fn expect(&mut self, beginning: &str) -> Result<String> {
         let reply = self.reply()?;
-        if reply.starts_with(beginning) {
+        if is_expected(&reply, beginning) {
             return Ok(reply);
         }
         Err(Error::other(format!("expected {beginning:?}, was told {reply:?}")))

@@ -13,6 +13,8 @@ use super::control_group::ControlGroup;
 use super::{MAIL_SERVER, NAME_SERVERS, SOON, add_address};
 use crate::cluster::Proc;
 use crate::faults::netns::{INTERFACE, run};
+use crate::harm::logs_of_test;
+use crate::strict_log::demand_no_panic;
 use crate::wait::{LastAnswer, until};
 
 /// A machine that loses its power and its disk on drop.
@@ -171,6 +173,15 @@ impl Machine {
         init
     }
 
+    /// The messages of all boots, also while the machine is off.
+    fn journal(&self) -> String {
+        let mut command = Command::new("nsenter");
+        command.args(["--target", &self.disk.child.id().to_string(), "--mount", "journalctl", "--output=cat"]);
+        let output = command.arg("--directory").arg(self.dir.join("memory/root/var/log/journal")).output().unwrap();
+        assert!(!output.stdout.is_empty() || std::thread::panicking(), "{} has no journal: {output:?}", self.name);
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
     pub(super) fn shut_down(&mut self) {
         self.try_run("sudo systemctl poweroff");
         let container = self.container.as_mut().unwrap();
@@ -192,5 +203,12 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         self.power_off();
+        let journal = self.journal();
+        if std::thread::panicking()
+            && let Some(kept) = logs_of_test()
+        {
+            _ = std::fs::write(kept.join(format!("{}.journal", self.name)), &journal);
+        }
+        demand_no_panic(&self.name, &journal);
     }
 }

@@ -25,7 +25,7 @@ use crate::needs::{are_met, skip};
 use crate::servers::bind::Bind;
 use crate::servers::signed_zones::Signed;
 use crate::tools::third_party;
-use crate::{Ability, Device, Outcome, Proc, binary, until};
+use crate::{Ability, Device, Harm, Outcome, Proc, binary, until};
 
 /// `smtp.corp.example`.
 pub const VIRTUAL_IP: Ipv4Addr = Ipv4Addr::new(10, 20, 0, 25);
@@ -200,14 +200,16 @@ impl Site {
     #[track_caller]
     pub fn all_arrive(&self, ids: &BTreeSet<String>) {
         let mut retried = Instant::now();
-        until(SOON, "all accepted messages arrive", || {
-            if retried.elapsed() > Duration::from_secs(2) {
-                for machine in self.machines() {
-                    machine.try_run("sudo posthousectl queue retry --all");
+        Harm::Lost.rule_out(|| {
+            until(SOON, "all accepted messages arrive", || {
+                if retried.elapsed() > Duration::from_secs(2) {
+                    for machine in self.machines() {
+                        machine.try_run("sudo posthousectl queue retry --all");
+                    }
+                    retried = Instant::now();
                 }
-                retried = Instant::now();
-            }
-            ids.is_subset(&self.arrived()).then_some(())
+                ids.is_subset(&self.arrived()).then_some(())
+            });
         });
     }
 

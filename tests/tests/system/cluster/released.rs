@@ -16,7 +16,7 @@ use posthouse_tests::servers::alert_receiver::AlertReceiver;
 use posthouse_tests::servers::http_proxy::HttpProxy;
 use posthouse_tests::servers::tls_server::TlsServer;
 use posthouse_tests::tools::at_time;
-use posthouse_tests::{Ctl, Device, Outcome, Proc, Scratch, Trust, Wire, binary, needs, until};
+use posthouse_tests::{Ctl, Device, Harm, Outcome, Proc, Scratch, Trust, Wire, binary, needs, until};
 use serde_json::{Value, json};
 
 use super::released_breaks::is_break;
@@ -436,7 +436,7 @@ impl Released {
             }
             let hash: String =
                 digest(&SHA256, body.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-            assert_eq!(hash, hashes[id.as_str()], "{id}");
+            Harm::Altered.rule_out(|| assert_eq!(hash, hashes[id.as_str()], "{id}"));
         }
     }
 
@@ -446,10 +446,12 @@ impl Released {
         let sink = self.sink("sink", SINK, "maildir");
         let route = ["route", "set", "waiting.example", "--to", SINK, "--no-wait"];
         until(START, "the route leads to the sink", || self.ctl.run(&route).status.success().then_some(()));
-        until(START, "the queued messages arrive", || {
-            self.ctl.run(&["queue", "retry", "--all"]);
-            let arrived = self.arrived();
-            queued_ids().iter().all(|id| arrived.contains_key(id)).then_some(())
+        Harm::Lost.rule_out(|| {
+            until(START, "the queued messages arrive", || {
+                self.ctl.run(&["queue", "retry", "--all"]);
+                let arrived = self.arrived();
+                queued_ids().iter().all(|id| arrived.contains_key(id)).then_some(())
+            });
         });
         sink
     }
@@ -462,7 +464,9 @@ impl Released {
             let is_empty = summary["messages"] == 0 && summary["unreachable"] == json!([]);
             (is_empty && status["takeovers"] == json!([])).then_some(())
         });
-        assert_eq!(self.arrived(), ids.iter().map(|id| (id.clone(), 1)).collect());
+        let arrived = self.arrived();
+        Harm::Lost.rule_out(|| assert!(ids.iter().all(|id| arrived.contains_key(id)), "{arrived:?}"));
+        Harm::Repeated.rule_out(|| assert_eq!(arrived, ids.iter().map(|id| (id.clone(), 1)).collect()));
     }
 
     /// How often the sink has each `Message-ID`.

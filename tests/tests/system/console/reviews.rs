@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use posthouse_tests::clients::visitor::{CONSOLE, Page, Visitor};
 use posthouse_tests::cluster::START;
+use posthouse_tests::harm::is_expected;
 use posthouse_tests::{TestCluster, Wire, claims, needs, until};
 use serde_json::Value;
 
@@ -139,7 +140,7 @@ fn files_and_history_name_whom_they_stop(site: &Site) {
 
     assert!(site.json("connector delete yard --yes").get("stopped").is_none());
     let reply = send(site.cluster.smtp, ["127.0.52.1", "mfp"], ["scan@corp.example", "a@partner.example"], "Scan");
-    assert!(reply.starts_with("550 5.7.54"), "{reply}");
+    assert!(is_expected(&reply, "550 5.7.54"), "{reply}");
     assert_eq!(site.stopped("connector delete printers").as_deref(), Some(""), "it was stopped before");
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use posthouse_tests::clients::visitor::{CONSOLE, Page};
 use posthouse_tests::cluster::START;
+use posthouse_tests::harm::is_expected;
 use posthouse_tests::tools::Clocks;
 use posthouse_tests::{Ctl, NextHop, TestCluster, Trust, Wire, free_port, repository, until};
 use serde_json::json;
@@ -117,7 +118,7 @@ pub(super) fn send_markup(cluster: &TestCluster) {
     let reply = send(cluster.smtp, ["127.0.31.66", &name], [&from, &to], &subject);
     assert!(reply.starts_with("250"), "{reply}");
     let reply = send(cluster.smtp, ["127.0.66.1", &name], [&from, &to], &subject);
-    assert!(reply.starts_with("550 5.7.54"), "{reply}");
+    assert!(is_expected(&reply, "550 5.7.54"), "{reply}");
     let mut wire = Wire::implicit("127.0.66.2", cluster.submissions, &cluster.trust()).unwrap();
     wire.command(&format!("EHLO {name}")).unwrap();
     assert!(wire.auth_plain(&format!("user{MARKUP}\u{202e}"), "wrong").unwrap().starts_with("535"));

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use posthouse_tests::shells::powershell;
 use posthouse_tests::tools::{JAVA_MAIL, tools};
-use posthouse_tests::{TestCluster, needs, repository};
+use posthouse_tests::{Harm, TestCluster, needs, repository};
 
 #[test]
 fn each_part_arrives_as_it_was_sent() {
@@ -52,7 +52,7 @@ fn relay(mut python: Command, first_seed: u32, count: u32, writers: &[String]) {
     for (number, port) in ports.split_whitespace().enumerate() {
         cluster.ctl.says(&format!("route add hop{number}.example --to 127.0.0.1:{port}"), 0, &[]);
     }
-    assert!(check.wait().unwrap().success(), "see the last seed above");
+    Harm::Altered.rule_out(|| assert!(check.wait().unwrap().success(), "see the last seed above"));
 
     let reports = cluster.ctl.json(&["message", "trace", "--subject", "Report"]);
     let show = format!("message show {}", reports["messages"][0]["id"].as_str().unwrap());

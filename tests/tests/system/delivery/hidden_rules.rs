@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use posthouse_tests::dice::{Dice, is_full};
 use posthouse_tests::servers::scripted_host::ScriptedHost;
 use posthouse_tests::servers::tls_server::Talk;
-use posthouse_tests::{TestCluster, Wire, claims, until};
+use posthouse_tests::{Harm, TestCluster, Wire, claims, until};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const MESSAGES: usize = 24;
@@ -240,7 +240,7 @@ fn no_reply_holds_acceptable_mail(cluster: &TestCluster) {
         cluster.ctl.line("message resend --status kept --yes");
         arrivals().all(|count| count > 0).then_some(())
     });
-    assert!(arrivals().all(|count| count == 1));
+    Harm::Repeated.rule_out(|| assert!(arrivals().all(|count| count == 1)));
 }
 
 fn from(sender: &str, recipient: String) -> Mail {

@@ -13,7 +13,7 @@ use posthouse_tests::cluster::START;
 use posthouse_tests::dice::is_full;
 use posthouse_tests::servers::tls_server::{Talk, TlsServer};
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Device, Outcome, TestCluster, needs, until};
+use posthouse_tests::{Device, Harm, Outcome, TestCluster, needs, until};
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
@@ -73,7 +73,7 @@ fn check_mailing(domains: usize, bytes: usize, is_alias: bool) {
     println!("{} messages of the printer: median {median:.0?}, longest {longest:.0?}", waits.len());
 
     let arrivals: Vec<Arrival> = members.iter().flat_map(|member| hop.arrivals(member)).collect();
-    assert_eq!(arrivals.len(), domains, "duplicates");
+    Harm::Repeated.rule_out(|| assert_eq!(arrivals.len(), domains, "duplicates"));
     let Arrival { start, bytes: arrived_bytes, .. } = &arrivals[0];
     assert!(start.starts_with("DKIM-Signature:") && start.contains("quoted-printable"), "{start}");
     assert!(*arrived_bytes > bytes * 9 / 10);

@@ -66,7 +66,7 @@ fn a_loop_ends_with_one_report() {
     until_empty(&cluster);
     // An unlisted client may not relay, and is refused in the session without a report.
     let refused = Device::new("127.0.9.9", cluster.smtp).send("stranger", "x@partner.example");
-    assert!(matches!(&refused, Outcome::Refused(reply) if reply.starts_with("550 5.7.54")), "{refused:?}");
+    refused.demand_refusal("550 5.7.54");
     until_empty(&cluster);
     assert_eq!(reports(&cluster).len(), 2, "two messages were accepted and failed, and had a sender");
     whoever_runs_the_relay_hears(&cluster);

@@ -96,9 +96,7 @@ fn a_death_after_250_sends_at_most_twice() {
             cluster.kill_node(index);
             cluster.restart_node(index);
         }
-        let account = book.settle(&hop, QUIET);
-        account.demand_whole();
-        assert!(account.most <= 2, "a message arrived {} times in round {round}", account.most);
+        book.settle(&hop, QUIET).demand_at_most(2);
         // Deliveries are recorded some milliseconds later; a second kill before that would repeat them, too.
         until(Duration::from_secs(30), "the queues are empty", || {
             (cluster.ctl.try_json(&["queue", "summary"])?["messages"] == 0).then_some(())
@@ -130,6 +128,5 @@ fn a_death_after_250_sends_at_most_twice() {
         account.altered.len(),
         account.most,
     );
-    account.demand_whole();
-    assert!(account.most <= 2, "a message arrived {} times", account.most);
+    account.demand_at_most(2);
 }

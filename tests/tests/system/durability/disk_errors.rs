@@ -19,7 +19,7 @@ use posthouse_tests::faults::on_disk::{NODE, OnDisk};
 use posthouse_tests::faults::power::PoweredDisk;
 use posthouse_tests::faults::strace::{Strace, newest_log};
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Ability, Book, Load, NextHop, Proc, TestCluster, Wire, free_port, needs, until};
+use posthouse_tests::{Ability, Book, Harm, Load, NextHop, Proc, TestCluster, Wire, free_port, needs, until};
 
 /// Time within which a node must report a failed disk.
 const UNREADY_WITHIN: Duration = Duration::from_secs(2);
@@ -386,7 +386,9 @@ impl Scene {
             (ctl.json(&["queue", "bounce", "--domain", AWAY, "--yes"])["changed"] == 1).then_some(())
         });
         until(2 * SOON, "the queue is empty", || (ctl.json(&["queue", "summary"])["messages"] == 0).then_some(()));
-        assert_eq!(self.hop.arrivals(&format!("report of {STAYS}")), 1, "reports of one return");
+        Harm::Repeated.rule_out(|| {
+            assert_eq!(self.hop.arrivals(&format!("report of {STAYS}")), 1, "reports of one return");
+        });
     }
 
     fn run_for(&self, load: &Load<'_>, lasts: Duration) {

@@ -67,9 +67,7 @@ fn a_failed_disk_gives_away_what_can_be_read() {
     // No device comes: the node notices by itself.
     until_given_away(&cluster, 40);
     hop.greets(true);
-    let account = book.settle(&hop, QUIET);
-    account.demand_whole();
-    assert_eq!(account.most, 1);
+    book.settle(&hop, QUIET).demand_at_most(1);
 }
 
 #[test]
@@ -108,9 +106,7 @@ fn a_disk_that_fails_under_load_loses_no_message() {
         disk.fail();
         until_more(&book, 100);
     });
-    let account = book.settle(&hop, QUIET);
-    account.demand_whole();
-    assert!(account.most <= 2, "{} times at the next hop", account.most);
+    book.settle(&hop, QUIET).demand_at_most(2);
 }
 
 #[test]
@@ -169,5 +165,6 @@ fn mail_accepted_after_an_unknown_takeover_is_kept() {
     until(SOON, "all queues are empty", || {
         (cluster.ctl.try_json(&["queue", "summary"])?["messages"] == 0).then_some(())
     });
-    assert_eq!([&before, &after].map(|book| book.account(&hop).most), [1, 1]);
+    before.account(&hop).demand_at_most(1);
+    after.account(&hop).demand_at_most(1);
 }

@@ -15,7 +15,7 @@ use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::cluster::Stage;
 use posthouse_tests::dice::{Dice, is_full};
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Book, Ctl, Load, NextHop, TestCluster, until};
+use posthouse_tests::{Book, Ctl, Harm, Load, NextHop, TestCluster, until};
 
 const DEVICES: u64 = 16;
 const PACE: Duration = Duration::from_millis(10);
@@ -262,8 +262,12 @@ fn acknowledged_messages_survive_sigkill() {
     assert!(!is_full() || hits.iter().all(|hits| *hits > 0), "no kill hit a compaction, or none a snapshot");
     let unasked: Vec<&String> = arrived.keys().take(5).collect();
     unasked.iter().for_each(|id| print_story(&cluster, id));
-    assert!(unasked.is_empty(), "{} arrived again and were in flight at no kill: {unasked:?} …", arrived.len());
-    assert!(account.duplicates <= in_flight, "more arrived twice than were in flight at kills");
+    Harm::Repeated.rule_out(|| {
+        assert!(unasked.is_empty(), "{} arrived again and were in flight at no kill: {unasked:?} …", arrived.len());
+    });
+    Harm::Repeated.rule_out(|| {
+        assert!(account.duplicates <= in_flight, "more arrived twice than were in flight at kills");
+    });
     assert!(book.broken() <= kills * DEVICES as usize, "only sessions open on a killed node fail");
     let domains = cluster.ctl.ok(&["domain", "list"]);
     changed.iter().for_each(|domain| assert!(domains.contains(domain.as_str()), "{domain} was acknowledged"));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use posthouse_tests::clients::visitor::CONSOLE;
 use posthouse_tests::clients::wire::Wire;
 use posthouse_tests::cluster::{START, binary, stop};
-use posthouse_tests::{Book, Device, NextHop, Settled, TestCluster, free_port, needs, until};
+use posthouse_tests::{Book, Device, Harm, NextHop, Settled, TestCluster, free_port, needs, until};
 use rustix::process::Signal;
 
 use super::shadow::{QUIET, cluster, load, shadow_of, until_queues_are_empty};
@@ -49,7 +49,7 @@ fn copies_on_a_machine_that_joins_after_a_recovery_are_delivered() {
     hop.greets(true);
     book.settle(&hop, QUIET).demand_whole();
     until_queues_are_empty(&cluster);
-    assert_eq!(book.account(&hop).most, 1);
+    book.account(&hop).demand_at_most(1);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn a_spool_that_has_lost_its_newest_messages_gets_them_back() {
     hop.greets(true);
     book.settle(&hop, QUIET).demand_whole();
     until_queues_are_empty(&cluster);
-    assert_eq!(book.account(&hop).most, 1);
+    book.account(&hop).demand_at_most(1);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn a_successor_asks_the_lost_node_what_has_ended() {
     let late = NextHop::start(late);
     cluster.ctl.says("queue retry --all", 0, &[]);
     until_queues_are_empty(&cluster);
-    assert_eq!((book.account(&hop).most, late.arrived().len()), (1, 1));
+    Harm::Repeated.rule_out(|| assert_eq!((book.account(&hop).most, late.arrived().len()), (1, 1)));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use posthouse_tests::cluster::{START, Stage, stop};
-use posthouse_tests::{Book, Device, NextHop, Outcome, TestCluster, until};
+use posthouse_tests::{Book, Device, Harm, NextHop, Outcome, TestCluster, until};
 use rustix::process::Signal;
 
 use super::last_copies::shadow_and_third;
@@ -80,7 +80,9 @@ fn relays_for_old_device(cluster: &TestCluster, index: usize) -> bool {
 fn until_status_says(cluster: &TestCluster, part: &str) -> String {
     let mut printed = BTreeSet::new();
     until(2 * START, &format!("status says {part:?}"), || {
-        assert!(!(0..3).any(|index| relays_for_old_device(cluster, index)), "a withdrawn right is back");
+        Harm::Relayed.rule_out(|| {
+            assert!(!(0..3).any(|index| relays_for_old_device(cluster, index)), "a withdrawn right is back");
+        });
         let status = cluster.ctl.line("status").1;
         for warning in status.lines().filter(|line| line.starts_with('!')) {
             if printed.insert(warning.to_owned()) {
@@ -131,8 +133,10 @@ fn one_restored_machine_catches_up_by_itself() {
     cluster.settled_and("all is well", |now| now.is_well);
     until_queues_are_empty(&cluster);
     print_ledger("one machine", &cluster, &hop, &after, 0);
-    assert_eq!((after.account(&hop).most, deleted.account(&hop).lost.len()), (1, 1));
-    assert!(named_as_lost(&cluster).is_empty() && !relays_for_old_device(&cluster, 0));
+    after.account(&hop).demand_at_most(1);
+    assert_eq!(deleted.account(&hop).lost.len(), 1);
+    assert!(named_as_lost(&cluster).is_empty());
+    Harm::Relayed.rule_out(|| assert!(!relays_for_old_device(&cluster, 0)));
     cluster.ctl.says("history list --all", 0, &["the data of n1 have gone back in time"]);
 }
 
@@ -152,12 +156,14 @@ fn the_third_machine_names_what_two_have_lost() {
     assert!(status.contains("messages of n1 may be lost") && status.contains("These are most voters"), "{status}");
     let list = cluster.ctl.says("message trace --status lost", 0, &["127.0.31.", "may have been delivered"]);
     println!("{status}{list}");
-    assert_eq!(named_as_lost(&cluster), after.account(&hop).lost.into_iter().collect());
+    Harm::Lost.rule_out(|| {
+        assert_eq!(named_as_lost(&cluster), after.account(&hop).lost.into_iter().collect());
+    });
     cluster.ctl.follow(&status, "accept-loss");
     cluster.settled_and("all is well", |now| now.is_well);
     until_queues_are_empty(&cluster);
     print_ledger("two machines", &cluster, &hop, &after, status.matches("accept-loss").count());
-    assert_eq!(before.account(&hop).most, 1);
+    before.account(&hop).demand_at_most(1);
     let delivered = cluster.ctl.json(&["message", "trace", "--status", "delivered"]);
     assert_eq!(delivered["messages"].as_array().unwrap().len(), 10, "the restored spools have them as queued");
 
@@ -206,7 +212,7 @@ fn machines_from_snapshots_seconds_apart_take_mail() {
         cluster.ctl.json(&["queue", "quarantine", "list"])["messages"].as_array().unwrap().is_empty().then_some(())
     });
     until_queues_are_empty(&cluster);
-    assert_eq!(before.account(&hop).most, 2);
+    Harm::Repeated.rule_out(|| assert_eq!(before.account(&hop).most, 2));
     let commands = status.matches("accept-loss").count() + 1;
     print_ledger("three machines, seconds apart", &cluster, &hop, &after, commands);
 }
@@ -225,7 +231,7 @@ fn machines_from_one_instant_go_on_from_there() {
     cluster.settled_and("all is well", |now| now.is_well);
     until_queues_are_empty(&cluster);
     print_ledger("three machines, one instant", &cluster, &hop, &after, 0);
-    assert_eq!(before.account(&hop).duplicates, 10);
+    Harm::Repeated.rule_out(|| assert_eq!(before.account(&hop).duplicates, 10));
     assert!(!cluster.ctl.line("status").1.contains("gone back"));
 }
 

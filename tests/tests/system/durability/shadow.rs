@@ -14,7 +14,7 @@ use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::lost_nodes::times_to_first_delivery;
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Book, Load, NextHop, TestCluster, free_port, until};
+use posthouse_tests::{Book, Harm, Load, NextHop, TestCluster, free_port, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -111,7 +111,9 @@ fn a_destroyed_node_loses_no_message() {
         book.refusals(),
     );
     account.demand_whole();
-    assert!(account.duplicates <= in_flight, "more arrived twice than were in flight");
+    Harm::Repeated.rule_out(|| {
+        assert!(account.duplicates <= in_flight, "more arrived twice than were in flight");
+    });
     assert!(!is_full() || slowest <= TAKEN_OVER_WITHIN, "the first message of a lost node left after {slowest:?}");
 }
 
@@ -151,9 +153,7 @@ fn a_destroyed_shadow_is_replaced_with_all_copies() {
     // Only the new copies are left.
     cluster.kill_node(first);
     hop.greets(true);
-    let account = book.settle(&hop, QUIET);
-    account.demand_whole();
-    assert_eq!(account.most, 1);
+    book.settle(&hop, QUIET).demand_at_most(1);
 }
 
 #[test]
@@ -188,8 +188,7 @@ fn a_paused_node_delivers_nothing_that_was_taken_over() {
     cluster.procs[index].as_ref().unwrap().signal(Signal::CONT);
     cluster.settled();
     until_queues_are_empty(&cluster);
-    let account = book.account(&hop);
-    assert_eq!((account.duplicates, account.most), (0, 1));
+    book.account(&hop).demand_at_most(1);
 }
 
 #[test]
@@ -228,9 +227,7 @@ fn a_node_that_returns_gives_its_messages_away() {
     cluster.wait_healthy();
     until(START, "the takeover is finished", || takeovers(&cluster).filter(|open| *open == 0.0));
     for book in [&alone, &copied] {
-        let account = book.settle(&hop, QUIET);
-        account.demand_whole();
-        assert_eq!(account.most, 1);
+        book.settle(&hop, QUIET).demand_at_most(1);
     }
 }
 
@@ -258,9 +255,7 @@ fn a_machine_that_joins_again_delivers_nothing_twice() {
     alone.settle(&hop, QUIET).demand_whole();
     until_queues_are_empty(&cluster);
     for book in [&alone, &copied] {
-        let account = book.account(&hop);
-        account.demand_whole();
-        assert_eq!(account.most, 1);
+        book.account(&hop).demand_at_most(1);
     }
 }
 
@@ -321,9 +316,7 @@ fn a_drained_node_moves_its_queue_and_can_be_switched_off() {
     std::fs::remove_dir_all(cluster.nodes[index].dir.join("data/spool")).unwrap();
     cluster.ctl.ok(&["route", "set", "default", "--to", &cluster.sink_addr.to_string(), "--no-wait"]);
     cluster.ctl.ok(&["queue", "retry", "--all", "--on-node", &cluster.nodes[(index + 1) % 3].name]);
-    let account = book.settle(&hop, QUIET);
-    account.demand_whole();
-    assert_eq!(account.most, 1, "they were delivered once");
+    book.settle(&hop, QUIET).demand_at_most(1);
 }
 
 #[test]
@@ -353,9 +346,7 @@ fn a_silent_next_hop_does_not_hold_up_a_drain() {
     assert_eq!(cluster.ctl.json(&["queue", "summary"])["by_node"][&name], 0);
     // Nothing is left that could end after the machine was taken over.
     is_silent.store(false, Ordering::SeqCst);
-    let account = book.settle(&hop, QUIET);
-    account.demand_whole();
-    assert_eq!(account.most, 1);
+    book.settle(&hop, QUIET).demand_at_most(1);
     // Another node has the messages, and the next hop does not even greet: there is no reply to wait for.
     hop.greets(false);
     let (book, index) = (Book::default(), (index + 1) % 3);
@@ -401,9 +392,7 @@ fn a_queue_without_copies_moves_across_a_restart() {
     assert_eq!(queue["by_node"][&cluster.nodes[leader].name], 200, "{queue}");
     cluster.ctl.ok(&["route", "set", "default", "--to", &cluster.sink_addr.to_string()]);
     cluster.ctl.ok(&["queue", "retry", "--all"]);
-    let account = book.settle(&hop, QUIET);
-    account.demand_whole();
-    assert_eq!(account.most, 1, "they were delivered once");
+    book.settle(&hop, QUIET).demand_at_most(1);
 }
 
 #[test]
@@ -485,7 +474,5 @@ fn copies_follow_the_sites_of_the_nodes() {
         now.shadows[0] == Some(1) && now.shadows[2] == Some(1)
     });
     hop.greets(true);
-    let account = book.settle(&hop, QUIET);
-    account.demand_whole();
-    assert_eq!(account.most, 1);
+    book.settle(&hop, QUIET).demand_at_most(1);
 }

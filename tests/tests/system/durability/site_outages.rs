@@ -9,7 +9,7 @@ use posthouse_tests::cluster::{EVERY_SECOND, Place, START, Stage, stop};
 use posthouse_tests::faults::netns::Lab;
 use posthouse_tests::needs::Ability;
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Book, Ctl, NextHop, Settled, TestCluster, binary, claims, needs, until};
+use posthouse_tests::{Book, Ctl, Harm, NextHop, Settled, TestCluster, binary, claims, needs, until};
 use serde_json::{Value, json};
 
 use super::shadow::load;
@@ -73,7 +73,7 @@ fn the_smaller_site_is_lost(sites: &mut Sites) {
     sites.until_arrived();
     assert!(sites.ctl(0).status().contains("the copies of n1 are on n2, at the wrong site"));
     sites.power_on(&[2]);
-    assert_eq!(sites.close("2+1, south lost and returned", 0), (0, 0, 0));
+    sites.close("2+1, south lost and returned", 0, (0, 0, 0));
 }
 
 fn the_larger_site_is_lost(sites: &mut Sites) {
@@ -83,7 +83,7 @@ fn the_larger_site_is_lost(sites: &mut Sites) {
     sites.ctl(2).says("node deliver-alone --with-copies --yes", 0, &["and 40 messages of other nodes"]);
     sites.until_arrived();
     sites.power_on(&[0, 1]);
-    assert_eq!(sites.close("2+1, north lost and returned", 1), (0, 0, 0));
+    sites.close("2+1, north lost and returned", 1, (0, 0, 0));
 }
 
 /// n3 was told to deliver alone before, and has failed as a shadow before.
@@ -93,7 +93,7 @@ fn the_link_is_cut(sites: &mut Sites) {
     sites.go_on(&[0, 1, 2]);
     sites.until_arrived();
     sites.cut(2, &[0, 1], false);
-    assert_eq!(sites.close("2+1, link cut and mended", 0), (0, 0, 0));
+    sites.close("2+1, link cut and mended", 0, (0, 0, 0));
 }
 
 /// What the command warns of.
@@ -104,7 +104,7 @@ fn copies_are_freed_behind_a_cut_link(sites: &mut Sites) {
     sites.ctl(2).says("node deliver-alone --with-copies --yes", 0, &["they arrive twice"]);
     until(START, "all waiting messages arrive twice", || (sites.twice() == 3 * WAITING).then_some(()));
     sites.cut(2, &[0, 1], false);
-    assert_eq!(sites.close("2+1, link cut, and the command used against its warning", 1), (0, 0, 3 * WAITING));
+    sites.close("2+1, link cut, and the command used against its warning", 1, (0, 0, 3 * WAITING));
 }
 
 fn the_larger_site_is_destroyed(sites: &mut Sites) {
@@ -112,7 +112,7 @@ fn the_larger_site_is_destroyed(sites: &mut Sites) {
     sites.power_off(&[0, 1]);
     sites.go_on(&[2]);
     sites.rebuild_from_n3();
-    assert_eq!(sites.close("2+1, north destroyed and rebuilt", REBUILD_COMMANDS), (0, 0, 0));
+    sites.close("2+1, north destroyed and rebuilt", REBUILD_COMMANDS, (0, 0, 0));
 }
 
 /// Both copies of what the north has accepted behind the cut are gone, and so are the records.
@@ -125,7 +125,7 @@ fn the_larger_site_is_destroyed_behind_a_cut(sites: &mut Sites) {
     sites.cut(2, &[0, 1], false);
     sites.go_on(&[2]);
     sites.rebuild_from_n3();
-    assert_eq!(sites.close("2+1, link cut, then north destroyed and rebuilt", REBUILD_COMMANDS), (NEW, 0, 0));
+    sites.close("2+1, link cut, then north destroyed and rebuilt", REBUILD_COMMANDS, (NEW, 0, 0));
     assert!(sites.ctl(2).status().contains("nothing is known of n1 from"));
 }
 
@@ -135,7 +135,7 @@ fn one_site_is_cut_off(sites: &mut Sites) {
     sites.go_on(&[0, 1]);
     sites.until_arrived();
     sites.cut(0, &[1, 2], false);
-    assert_eq!(sites.close("1+1+witness, north cut off and mended", 0), (0, 0, 0));
+    sites.close("1+1+witness, north cut off and mended", 0, (0, 0, 0));
 }
 
 fn only_the_witness_reaches_both(sites: &mut Sites) {
@@ -144,7 +144,7 @@ fn only_the_witness_reaches_both(sites: &mut Sites) {
     sites.go_on(&[0, 1]);
     sites.until_arrived();
     sites.cut(0, &[1], false);
-    assert_eq!(sites.close("1+1+witness, link between north and south cut and mended", 0), (0, 0, 0));
+    sites.close("1+1+witness, link between north and south cut and mended", 0, (0, 0, 0));
 }
 
 fn one_site_is_lost(sites: &mut Sites) {
@@ -153,7 +153,7 @@ fn one_site_is_lost(sites: &mut Sites) {
     sites.go_on(&[0]);
     sites.until_arrived();
     sites.power_on(&[1]);
-    assert_eq!(sites.close("1+1+witness, south lost and returned", 0), (0, 0, 0));
+    sites.close("1+1+witness, south lost and returned", 0, (0, 0, 0));
 }
 
 fn the_witness_is_destroyed(sites: &mut Sites) {
@@ -162,7 +162,7 @@ fn the_witness_is_destroyed(sites: &mut Sites) {
     sites.go_on(&[0, 1]);
     sites.until_arrived();
     sites.join_empty(2, 0, "--replaces n3");
-    assert_eq!(sites.close("1+1+witness, witness destroyed and replaced", 2), (0, 0, 0));
+    sites.close("1+1+witness, witness destroyed and replaced", 2, (0, 0, 0));
     assert_eq!(sites.ctl(0).json(&["status"])["warnings"], json!([]));
 }
 
@@ -172,7 +172,7 @@ fn one_site_is_destroyed(sites: &mut Sites) {
     sites.go_on(&[1]);
     sites.until_arrived();
     sites.join_empty(0, 1, "--replaces n1");
-    assert_eq!(sites.close("1+1+witness, north destroyed and replaced", 2), (0, 0, 0));
+    sites.close("1+1+witness, north destroyed and replaced", 2, (0, 0, 0));
 }
 
 /// Three nodes, each in a namespace of its own. Each has its own devices, and all reach the next hop.
@@ -284,11 +284,11 @@ impl Sites {
 
     /// All mail arrives while the outage lasts.
     fn until_arrived(&self) {
-        until(START, "all messages arrive", || (self.lost() == 0).then_some(()));
+        Harm::Lost.rule_out(|| until(START, "all messages arrive", || (self.lost() == 0).then_some(())));
     }
 
-    /// Ends an outage that has needed so many commands. Returns the messages that are lost, named as lost, and twice.
-    fn close(&mut self, outage: &str, commands: usize) -> (usize, u64, usize) {
+    /// Ends an outage that has needed so many commands. `expected`: the messages that are lost, named as lost, and twice.
+    fn close(&mut self, outage: &str, commands: usize, expected: (usize, u64, usize)) {
         let began = Instant::now();
         let status = self.cluster.settled_and(PROTECTED, is_protected).status;
         let took = ran_since(began);
@@ -300,10 +300,11 @@ impl Sites {
             took.as_secs(),
             status["warnings"]
         );
+        Harm::Lost.rule_out(|| assert_eq!((lost, named), (expected.0, expected.1)));
+        Harm::Repeated.rule_out(|| assert_eq!(twice, expected.2));
         assert!(took < MINUTE, "the copies have returned after {took:?}");
         self.book = Book::default();
         self.twice_before += twice;
-        (lost, named, twice)
     }
 }
 

@@ -59,7 +59,7 @@ fn a_survivor_frees_the_mail_of_a_lost_site() {
     until(START, "deliver-alone has ended", || (!is_alone()).then_some(()));
     cluster.settled_and("all is well", |now| now.is_well);
     until_queues_are_empty(&cluster);
-    assert_eq!(copied.account(&hop).duplicates, 0);
+    copied.account(&hop).demand_at_most(1);
 }
 
 pub(super) fn label(cluster: &TestCluster, sites: [&str; 3]) {

@@ -16,7 +16,7 @@ use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::netns::{Lab, inside};
 use posthouse_tests::faults::strikes::{Loss, Striker, in_rotation, node_address};
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Ability, Outcome, TestCluster, needs, until};
+use posthouse_tests::{Ability, Harm, Outcome, TestCluster, needs, until};
 
 /// Number of parallel devices: enough for somewhat more than the minimum rate of a full run.
 const DEVICES: usize = 30;
@@ -118,6 +118,9 @@ fn storm(devices: usize, lasts: Duration) {
         ledger.promised(),
         failed.len() - broken,
     );
+    Harm::Repeated.rule_out(|| {
+        assert!(duplicates <= (kills.len() + losses.len()) * UNDER_WAY_MAX, "{duplicates} arrived twice");
+    });
     let is_due = |message: &&Failed| {
         kills.iter().any(|kill| kill.broke(message)) || losses.iter().any(|absence| absence.broke(message))
     };
@@ -130,7 +133,6 @@ fn storm(devices: usize, lasts: Duration) {
         unexplained.len(),
         &unexplained[..10.min(unexplained.len())]
     );
-    assert!(duplicates <= (kills.len() + losses.len()) * UNDER_WAY_MAX, "{duplicates} arrived twice");
     assert!(!is_full() || slowest <= BANNER_MAX_MS, "a device waited {slowest} ms for its banner");
     assert!(greeted.contains_key("n4"), "nobody met the node that joined: {greeted:?}");
     assert!(rate >= least_load(), "only {rate:.0} messages a second: the run is void");

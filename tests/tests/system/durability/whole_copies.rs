@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use posthouse_tests::cluster::{START, binary};
-use posthouse_tests::{Book, Load, NextHop, TestCluster, until};
+use posthouse_tests::{Book, Harm, Load, NextHop, TestCluster, until};
 
 use super::last_copies::shadow_and_third;
 use super::shadow::{QUIET, cluster, load, shadow_of, until_queues_are_empty};
@@ -67,13 +67,16 @@ fn stop_with_damage(cluster: &mut TestCluster, index: usize) {
 /// Repeated, because a message comes back as another node has it: held.
 fn release(cluster: &TestCluster, hop: &NextHop, book: &Book, lost: usize) {
     hop.greets(true);
-    until(QUIET, "the messages arrive", || {
-        cluster.ctl.run(&["queue", "release", "--all", "--yes"]);
-        cluster.ctl.run(&["queue", "retry", "--all"]);
-        (book.account(hop).lost.len() == lost).then_some(())
+    Harm::Lost.rule_out(|| {
+        until(QUIET, "the messages arrive", || {
+            cluster.ctl.run(&["queue", "release", "--all", "--yes"]);
+            cluster.ctl.run(&["queue", "retry", "--all"]);
+            (book.account(hop).lost.len() == lost).then_some(())
+        });
     });
     let account = book.account(hop);
-    assert!(account.altered.is_empty() && account.most == 1, "{:?}, {} times", account.altered, account.most);
+    Harm::Altered.rule_out(|| assert!(account.altered.is_empty(), "{:?}", account.altered));
+    Harm::Repeated.rule_out(|| assert_eq!(account.most, 1));
 }
 
 fn allow_takeovers(cluster: &TestCluster) {
@@ -179,5 +182,5 @@ fn a_damaged_copy_does_not_replace_the_whole_message() {
     cluster.restart_node(0);
     release(&cluster, &hop, &book, 0);
     until_queues_are_empty(&cluster);
-    assert_eq!(book.account(&hop).most, 1);
+    book.account(&hop).demand_at_most(1);
 }

@@ -65,7 +65,7 @@ fn every_message_knows_its_device(cluster: &TestCluster, target: SocketAddr, tag
     }
     // A device outside the range does not get the balancer's own right to relay.
     let outcome = Device::new("127.0.9.9", target).send("stranger", "x@partner.example");
-    assert!(matches!(&outcome, Outcome::Refused(reply) if reply.starts_with("550 5.7.54")), "{outcome:?}");
+    outcome.demand_refusal("550 5.7.54");
     for number in 1..=MESSAGES {
         let message = cluster.message_with(&format!("Message-ID: <{tag}-{number}@device.example>"));
         let received = message.lines().find(|line| line.starts_with("Received: from")).unwrap_or_default();

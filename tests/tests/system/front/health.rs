@@ -9,7 +9,7 @@ use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::visits::{is_avoided, one_on_each, session_with};
 use posthouse_tests::cluster::START;
 use posthouse_tests::stalls::undisturbed;
-use posthouse_tests::{Device, Outcome, TestCluster, claims, http_get, until};
+use posthouse_tests::{Device, Harm, Outcome, TestCluster, claims, http_get, until};
 use rustix::process::Signal;
 
 /// A PROXY v2 header without a signature, for a device at 127.0.31.7.
@@ -56,10 +56,14 @@ fn forged_proxy_headers_are_refused(cluster: &TestCluster) {
             let with_message = [&header[..], message.as_bytes()].concat();
             // From an address that may not send PROXY headers: the connection is closed.
             let said = answer_to("127.0.0.1", node.smtp, &with_message);
-            assert!(!said.contains("250 2.1.5"), "a stranger's header was believed by {}: {said}", node.name);
+            Harm::Relayed.rule_out(|| {
+                assert!(!said.contains("250 2.1.5"), "a stranger's header was believed by {}: {said}", node.name);
+            });
             // From the front's own address without the key, as another process on that machine would send.
             let said = answer_to("127.0.0.2", node.smtp, &with_message);
-            assert_eq!(said, "", "an unsigned header from the front's address was answered by {}", node.name);
+            Harm::Relayed.rule_out(|| {
+                assert_eq!(said, "", "an unsigned header from the front's address was answered by {}", node.name);
+            });
         }
         // From the front's address without a header: not accepted as a device.
         assert_eq!(answer_to("127.0.0.2", node.smtp, message.as_bytes()), "");
@@ -91,6 +95,7 @@ fn listed_balancers_must_send_a_header(cluster: &TestCluster) {
     }
     let stranger = b"PROXY TCP4 127.0.9.9 127.0.0.1 12345 25\r\n";
     let said = answer_to("127.0.7.1", node.smtp, &[&stranger[..], message.as_bytes()].concat());
+    Harm::Relayed.rule_out(|| assert!(!said.contains("250 2.1.5"), "{said}"));
     assert!(said.contains("550 5.7.54"), "{said}");
     for _ in 0..2 {
         assert_eq!(answer_to("127.0.7.1", node.smtp, message.as_bytes()), "", "no header: closed without a byte");

@@ -17,6 +17,7 @@ mod saved_files;
 use std::net::SocketAddr;
 
 use posthouse_tests::cluster::START;
+use posthouse_tests::harm::is_expected;
 use posthouse_tests::{Filed, TestCluster, Wire, until};
 
 /// Sends one message in an open session. Returns the last reply, which may be a refusal.
@@ -53,7 +54,7 @@ fn file(cluster: &TestCluster, name: &str, text: &str) -> String {
 
 #[track_caller]
 fn begins(reply: &str, beginning: &str) {
-    assert!(reply.starts_with(beginning), "{reply}");
+    assert!(is_expected(reply, beginning), "{reply}");
 }
 
 /// Exports the configuration. Returns its folder, after checking that it equals the cluster.

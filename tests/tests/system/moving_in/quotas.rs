@@ -10,7 +10,7 @@ use posthouse_tests::cluster::START;
 use posthouse_tests::servers::alert_receiver::AlertReceiver;
 use posthouse_tests::servers::http_proxy::HttpProxy;
 use posthouse_tests::servers::tls_server::TlsServer;
-use posthouse_tests::{NextHop, TestCluster, Wire, claims, free_port, needs, until};
+use posthouse_tests::{Harm, NextHop, TestCluster, Wire, claims, free_port, needs, until};
 
 use super::{arrival, begins, exported, file, send, submit};
 
@@ -74,7 +74,9 @@ fn a_flood_is_held_although_a_node_is_killed() {
     println!("{counted} are counted");
     assert!(counted <= 1000, "{counted}");
     cluster.ctl.says(&format!("queue release --client-ip {LOOPING} --yes"), 0, &[]);
-    until(2 * START, "all have arrived", || (next_hop.arrived().len() == 1000).then_some(()));
+    Harm::Lost.rule_out(|| {
+        until(2 * START, "all have arrived", || (next_hop.arrived().len() == 1000).then_some(()));
+    });
     let all: BTreeSet<String> = (0..1000).map(|number| format!("m{number}")).collect();
     assert_eq!(next_hop.arrived().into_keys().collect::<BTreeSet<_>>(), all);
     cluster.ctl.says(&format!("quota reset --client-ip {LOOPING}"), 0, &[]);

@@ -25,6 +25,7 @@ impl Releases {
             r#"mkdir -m 700 clone gnupg
                tar -C "$SOURCES" --exclude=.git --exclude=target --exclude-caches-all --exclude=./docs -c . |
                    tar -C clone --no-same-owner -x
+               : >clone/tests/flaky.txt
                git -C clone init -q
                release_as() {
                    sed -i "s/^## $VERSION .*/## $VERSION ($1)/" clone/CHANGELOG.md
@@ -62,6 +63,13 @@ impl Releases {
                 "move() { git -C clone checkout -q $1; git -C clone tag -f v$VERSION; }
                  move HEAD~; trap 'move -' EXIT; release --only build v$VERSION",
                 "CHANGELOG.md has no heading",
+            ),
+            (
+                "echo a::test >>clone/tests/flaky.txt
+                 git -C clone -c user.name=test -c user.email=test@example.org commit -qam flaky
+                 git -C clone tag -f v$VERSION; trap 'git -C clone reset -q --hard HEAD~; git -C clone tag -f v$VERSION' EXIT
+                 release --only build v$VERSION",
+                "lists flaky tests",
             ),
         ] {
             self.refuses(script, expected);

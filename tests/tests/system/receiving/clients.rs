@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use posthouse_tests::clients::forwarder::forward;
 use posthouse_tests::tools::tools;
-use posthouse_tests::{Filed, TestCluster, needs, repository, until};
+use posthouse_tests::{Filed, Harm, TestCluster, needs, repository, until};
 
 /// Source addresses of a listed and an unlisted device.
 const LISTED: &str = "127.0.31.7";
@@ -151,7 +151,8 @@ impl Scene {
         for run in RUNS {
             let id = format!("{}-{}", client.name, run.name);
             let (accepted, said) = self.run(client, run, &id);
-            assert_eq!(accepted, run.refused.is_empty(), "{id}:\n{said}");
+            Harm::Relayed.rule_out(|| assert!(!accepted || run.refused.is_empty(), "{id}:\n{said}"));
+            assert!(accepted || !run.refused.is_empty(), "{id}:\n{said}");
             assert!(said.contains(run.refused), "{id} should be told {:?}:\n{said}", run.refused);
         }
     }

@@ -3,6 +3,7 @@
 
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::cluster::START;
+use posthouse_tests::harm::is_expected;
 use posthouse_tests::{TestCluster, until};
 
 const MAIL: &str = "MAIL FROM:<a@corp.example>";
@@ -60,7 +61,7 @@ fn senders_are_rewritten(cluster: &TestCluster) {
 fn a_new_connector_works_on_every_node() {
     let cluster = TestCluster::start();
     for node in &cluster.nodes {
-        assert!(rcpt("127.0.40.5", node.smtp).starts_with("550 5.7.54"), "not listed yet on {}", node.name);
+        assert!(is_expected(&rcpt("127.0.40.5", node.smtp), "550 5.7.54"), "not listed yet on {}", node.name);
     }
     cluster.ctl.ok(&[
         "--node",
@@ -80,7 +81,7 @@ fn a_new_connector_works_on_every_node() {
     // The command returns when every node has the change, so this does not wait.
     for node in &cluster.nodes {
         assert!(rcpt("127.0.40.5", node.smtp).starts_with("250 2.1.5"), "listed on {}", node.name);
-        assert!(rcpt("127.0.40.10", node.smtp).starts_with("550 5.7.54"), "one address further on {}", node.name);
+        assert!(is_expected(&rcpt("127.0.40.10", node.smtp), "550 5.7.54"), "one address further on {}", node.name);
         let mut dialog = Dialog::connect("127.0.40.5".parse().unwrap(), node.smtp).unwrap();
         assert!(dialog.reply().unwrap().starts_with("220 erp relay"), "its banner on {}", node.name);
         let explained = cluster.ctl.json(&[
@@ -143,7 +144,7 @@ fn a_new_connector_works_on_every_node() {
     }
     assert!(before.command(MAIL).unwrap().starts_with("250 2.1.0"));
     let told = before.command(RCPT).unwrap();
-    assert!(told.starts_with("550 5.7.54"), "a session from before the end: {told}");
+    assert!(is_expected(&told, "550 5.7.54"), "a session from before the end: {told}");
     let told = before.command("RCPT TO:<b@corp.example>").unwrap();
     assert!(told.starts_with("250 2.1.5"), "an accepted domain: {told}");
     let explained = cluster.ctl.json(&["explain", "ip", "127.0.40.20", "--to", "b@partner.example"]);
@@ -159,7 +160,7 @@ fn a_new_connector_works_on_every_node() {
             code == 2 && said.contains("may relay then") && said.contains("127.0.40.4"),
             "{change:?}: {code} {said}"
         );
-        assert!(rcpt("127.0.40.4", cluster.smtp).starts_with("550 5.7.54"), "{change:?}");
+        assert!(is_expected(&rcpt("127.0.40.4", cluster.smtp), "550 5.7.54"), "{change:?}");
     }
     let told = cluster.ctl.run(&["connector", "set", "fence", "--from", "127.0.40.6", "--yes"]);
     let said = String::from_utf8_lossy(&told.stderr);
@@ -169,7 +170,7 @@ fn a_new_connector_works_on_every_node() {
     let back = ["history", "rollback", &earlier, "--object", "connector/fence"];
     let (code, said) = cluster.ctl.fails(&back);
     assert!(code == 2 && said.contains("may relay then") && said.contains("127.0.40.6"), "{code} {said}");
-    assert!(rcpt("127.0.40.6", cluster.smtp).starts_with("550 5.7.54"), "nothing was changed");
+    assert!(is_expected(&rcpt("127.0.40.6", cluster.smtp), "550 5.7.54"), "nothing was changed");
     let told = cluster.ctl.run(&[&back[..], &["--yes"]].concat());
     let said = String::from_utf8_lossy(&told.stderr);
     assert!(told.status.success() && said.contains("gained relay") && said.contains("127.0.40.6"), "{said}");
@@ -181,7 +182,7 @@ fn a_new_connector_works_on_every_node() {
     let reply = open.command(MAIL).unwrap();
     assert!(reply.starts_with("421 4.3.2"), "another connector would win now: {reply}");
     for node in &cluster.nodes {
-        assert!(rcpt("127.0.40.5", node.smtp).starts_with("550 5.7.54"), "gone from {}", node.name);
+        assert!(is_expected(&rcpt("127.0.40.5", node.smtp), "550 5.7.54"), "gone from {}", node.name);
     }
 
     senders_are_rewritten(&cluster);

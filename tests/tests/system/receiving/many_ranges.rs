@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::dice::is_full;
+use posthouse_tests::harm::is_expected;
 use posthouse_tests::{TestCluster, until};
 
 /// The first listed address; every second one after it is listed, too.
@@ -45,7 +46,7 @@ fn matches_exactly(count: u32, node: SocketAddr) {
         let index = u32::try_from(u64::from(turn) * u64::from(count - 1) / u64::from(ASKED - 1)).unwrap();
         let (inside, outside) = (relays(listed(index), node).unwrap(), relays(not_listed(index), node).unwrap());
         assert!(inside.starts_with("250 2.1.5"), "{}: {inside}", listed(index));
-        assert!(outside.starts_with("550 5.7.54"), "{}: {outside}", not_listed(index));
+        assert!(is_expected(&outside, "550 5.7.54"), "{}: {outside}", not_listed(index));
     }
 }
 

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::time::Duration;
 
-use posthouse_tests::{Ability, Filed, TestCluster, claims, needs, repository, until};
+use posthouse_tests::{Ability, Filed, Harm, TestCluster, claims, needs, repository, until};
 use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(60);
@@ -42,7 +42,9 @@ fn files_are_sent_once_although_the_node_is_killed() {
         cluster.kill_node(index);
         cluster.restart_node(index);
     }
-    until(SOON, "all are sent", || (arrived(&cluster).len() == FILES).then_some(()));
+    Harm::Lost.rule_out(|| {
+        until(SOON, "all are sent", || (arrived(&cluster).len() == FILES).then_some(()));
+    });
     until(SOON, "no file is left", || {
         let mut files = fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().path());
         files

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use posthouse_tests::faults::strace::{Strace, newest_log};
-use posthouse_tests::{Ability, Device, Ledger, Outcome, TestCluster, http_get, needs, until};
+use posthouse_tests::{Ability, Device, Harm, Ledger, Outcome, TestCluster, http_get, needs, until};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -59,7 +59,8 @@ fn back_pressure_drains_then_refuses() {
     let outcome = Device::new("127.0.31.7", n1.smtp).send("after", "x@partner.example");
     assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
     ledger.promise("after".to_owned());
-    assert_eq!(ledger.settle(&cluster, SOON), 0);
+    let twice = ledger.settle(&cluster, SOON);
+    Harm::Repeated.rule_out(|| assert_eq!(twice, 0));
 }
 
 #[test]

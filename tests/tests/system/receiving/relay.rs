@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use posthouse_tests::tools::python;
-use posthouse_tests::{TestCluster, needs, repository};
+use posthouse_tests::{Harm, TestCluster, needs, repository};
 use serde_json::Value;
 
 struct Client<'a> {
@@ -94,10 +94,12 @@ fn clients_relay_as_permitted() {
 
     // An unlisted client may write only to accepted domains.
     let (code, reply) = client.smtplib(cluster.smtp, "127.0.9.9", "smtplib-stranger", &[]);
+    Harm::Relayed.rule_out(|| assert_ne!(code, 250, "{reply}"));
     assert_eq!(code, 550, "{reply}");
     assert!(reply.starts_with("5.7.54 SMTP; Unable to relay recipient in non-accepted domain"), "{reply}");
     let (ok, dialog) = client.swaks("127.0.9.9", "swaks-stranger", &[]);
-    assert!(!ok && dialog.contains("550 5.7.54 SMTP; Unable to relay recipient in non-accepted domain"), "{dialog}");
+    Harm::Relayed.rule_out(|| assert!(!ok, "{dialog}"));
+    assert!(dialog.contains("550 5.7.54 SMTP; Unable to relay recipient in non-accepted domain"), "{dialog}");
     let ours = ["--rcpt", "boss@corp.example"];
     assert_eq!(client.smtplib(cluster.smtp, "127.0.9.9", "stranger-to-us", &ours).0, 250);
 

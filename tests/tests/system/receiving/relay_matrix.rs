@@ -9,7 +9,7 @@ use std::io::Result;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use posthouse_tests::{TestCluster, Trust, Wire, until};
+use posthouse_tests::{Harm, TestCluster, Trust, Wire, until};
 
 /// The meaning of an address by RFC 5321, given the accepted domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -357,18 +357,22 @@ fn relaying_matches_the_permission_table() {
     // Accepted messages arrive at the recipient that the oracle expects, and at no other. Relaying clients may use
     // address literals; whether these can be delivered is not checked here.
     let due: BTreeSet<&String> = taken.iter().filter(|(_, to)| !to.contains('[')).map(|(subject, _)| subject).collect();
-    until(Duration::from_secs(60), "every message that was taken arrives", || {
-        let filed = cluster.filed_by_subject();
-        due.iter().all(|subject| filed.contains_key(*subject)).then_some(())
+    Harm::Lost.rule_out(|| {
+        until(Duration::from_secs(60), "every message that was taken arrives", || {
+            let filed = cluster.filed_by_subject();
+            due.iter().all(|subject| filed.contains_key(*subject)).then_some(())
+        });
     });
     for (subject, messages) in cluster.filed_by_subject() {
         if !subject.starts_with("matrix ") {
             continue;
         }
-        let meant = taken.get(&subject).unwrap_or_else(|| panic!("{subject} was refused and arrived"));
-        for message in messages {
-            assert_eq!(message.to, [meant.to_string()], "{subject}");
-        }
+        Harm::Relayed.rule_out(|| {
+            let meant = taken.get(&subject).unwrap_or_else(|| panic!("{subject} was refused and arrived"));
+            for message in messages {
+                assert_eq!(message.to, [meant.to_string()], "{subject}");
+            }
+        });
     }
 
     nobody_names_himself(&scene);

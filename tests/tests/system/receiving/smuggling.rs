@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::kernel::until_read;
-use posthouse_tests::{TestCluster, Trust, Wire, until};
+use posthouse_tests::{Harm, TestCluster, Trust, Wire, until};
 
 /// The published sequences by their published names. Each is followed by the second transaction.
 const SEQUENCES: &[(&str, &[u8])] = &[
@@ -285,17 +285,23 @@ fn one_message_never_becomes_two() {
 
     // Acknowledged messages arrive, and no others.
     let promised: Vec<String> = cases.iter().filter(|case| case.is_accepted()).map(Case::outer).collect();
-    until(Duration::from_secs(60), "the messages with a correct end arrive", || {
-        let filed = cluster.filed_by_subject();
-        promised.iter().all(|id| filed.contains_key(id)).then_some(())
+    Harm::Lost.rule_out(|| {
+        until(Duration::from_secs(60), "the messages with a correct end arrive", || {
+            let filed = cluster.filed_by_subject();
+            promised.iter().all(|id| filed.contains_key(id)).then_some(())
+        });
     });
     until(Duration::from_secs(20), "nothing is left in the queue", || {
         (cluster.ctl.json(&["queue", "summary"])["messages"] == 0).then_some(())
     });
     let filed = cluster.filed_by_subject();
     for (subject, messages) in &filed {
-        assert!(promised.contains(subject), "{subject} was never accepted as a message of its own");
-        assert_eq!(messages.len(), 1, "{subject} became {} messages", messages.len());
+        Harm::Relayed.rule_out(|| {
+            assert!(promised.contains(subject), "{subject} was never accepted as a message of its own");
+        });
+        Harm::Repeated.rule_out(|| {
+            assert_eq!(messages.len(), 1, "{subject} became {} messages", messages.len());
+        });
         assert!(messages.iter().all(|message| !message.has_bare_line_end()), "{subject} has a bare line end");
     }
     for case in cases.iter().filter(|case| case.is_one_text()) {

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 
 use posthouse_tests::clients::never_retry::{OnDrop, Tally};
 use posthouse_tests::cluster::START;
-use posthouse_tests::{free_port, needs, until};
+use posthouse_tests::{Harm, free_port, needs, until};
 
 use super::{FRONT, Farm, arrived, start_mail_server};
 
@@ -46,7 +46,9 @@ fn three_five_three_five_nodes_lose_nothing() {
     let failed: Vec<_> = tally.failed.into_inner().unwrap().into_iter().map(|one| (one.node, one.outcome)).collect();
     assert!(failed.is_empty(), "{failed:?}");
     let promised: BTreeSet<String> = tally.taken.into_inner().unwrap().into_keys().collect();
-    until(START, "all messages arrive", || promised.is_subset(&arrived(&farm.path("maildir"))).then_some(()));
+    Harm::Lost.rule_out(|| {
+        until(START, "all messages arrive", || promised.is_subset(&arrived(&farm.path("maildir"))).then_some(()));
+    });
     println!("3, 5, 3 and 5 NODES: messages {}, refused 0, lost 0", promised.len());
     assert!(promised.len() > 50);
 }

@@ -11,7 +11,7 @@ use posthouse_tests::cluster::START;
 use posthouse_tests::faults::netns::{Lab, in_namespace, run};
 use posthouse_tests::needs::skip;
 use posthouse_tests::tools::tools;
-use posthouse_tests::{Ability, Ctl, Device, Outcome, Proc, needs, repository, try_http_get, until};
+use posthouse_tests::{Ability, Ctl, Device, Harm, Outcome, Proc, needs, repository, try_http_get, until};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -63,9 +63,11 @@ fn the_chart_forms_grows_and_shrinks_a_cluster() {
     site.resize(3);
     let office = site.lab.netns("office");
     let _mail_server = start_mail_server(Some(&office), site.dir.path(), SocketAddr::new(OFFICE.into(), 25));
-    until(START, "the messages of the removed pods arrive", || {
-        site.ctl().run(&["queue", "retry", "--all"]);
-        ids.iter().all(|id| arrived(&site.path("maildir")).contains(id)).then_some(())
+    Harm::Lost.rule_out(|| {
+        until(START, "the messages of the removed pods arrive", || {
+            site.ctl().run(&["queue", "retry", "--all"]);
+            ids.iter().all(|id| arrived(&site.path("maildir")).contains(id)).then_some(())
+        });
     });
     // On the claims that were kept.
     site.roll_back(5);

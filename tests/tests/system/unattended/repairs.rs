@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use posthouse_tests::cluster::START;
 use posthouse_tests::faults::strace::Strace;
-use posthouse_tests::{Ability, Device, Outcome, free_port, needs, try_http_get, until};
+use posthouse_tests::{Ability, Device, Harm, Outcome, free_port, needs, try_http_get, until};
 
 use super::{Farm, arrived, start_mail_server};
 
@@ -102,9 +102,11 @@ fn a_spool_that_lost_its_last_writes_is_repaired() {
     until(START, "the warning ends", || warnings().filter(|all| !all.contains(&warning)));
 
     let _mail_server = start_mail_server(None, farm.dir.path(), mail_server);
-    until(START, "all messages arrive", || {
-        ctl.run(&["queue", "retry", "--all"]);
-        promised.is_subset(&arrived(&farm.path("maildir"))).then_some(())
+    Harm::Lost.rule_out(|| {
+        until(START, "all messages arrive", || {
+            ctl.run(&["queue", "retry", "--all"]);
+            promised.is_subset(&arrived(&farm.path("maildir"))).then_some(())
+        });
     });
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::never_retry::{OnDrop, Tally};
 use posthouse_tests::cluster::START;
-use posthouse_tests::{Device, Outcome, free_port, needs, try_http_get, until};
+use posthouse_tests::{Device, Harm, Outcome, free_port, needs, try_http_get, until};
 use serde_json::{Value, json};
 
 use super::{FRONT, Farm, arrived, start_mail_server};
@@ -76,7 +76,7 @@ impl Farm {
             (!is_moving && ctl.try_json(&["queue", "summary"])?["messages"] == 0).then_some(())
         });
         let lost = promised.difference(&arrived(&self.path("maildir"))).count();
-        assert_eq!(lost, 0, "of {} messages", promised.len());
+        Harm::Lost.rule_out(|| assert_eq!(lost, 0, "of {} messages", promised.len()));
     }
 
     fn risk(&self, through: u8, kind: &str) -> Option<Value> {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use posthouse_tests::cluster::START;
-use posthouse_tests::{Device, Outcome, Wire, free_port, needs, until};
+use posthouse_tests::{Device, Harm, Outcome, Wire, free_port, needs, until};
 use serde_json::{Value, json};
 
 use super::{Farm, arrived, start_mail_server};
@@ -60,8 +60,7 @@ impl Farm {
 
     #[track_caller]
     fn refuses(&self, node: u8, reply: &str) {
-        let outcome = self.send(node, "refused", "a@partner.example");
-        assert!(matches!(&outcome, Outcome::Refused(told) if told.starts_with(reply)), "{outcome:?}");
+        self.send(node, "refused", "a@partner.example").demand_refusal(reply);
     }
 }
 
@@ -105,13 +104,15 @@ fn a_cluster_without_its_volumes_loses_no_mail() {
     farm.ctl(3).says("node leave --force --yes", 0, &[]);
     farm.healthy(3);
     let (ctl, _mail_server) = (farm.ctl(1), start_mail_server(None, farm.dir.path(), next_hop));
-    until(START, "the messages of the new cluster arrive", || {
-        let parked = ctl.try_json(&["queue", "quarantine", "list"])?;
-        for message in parked["messages"].as_array()? {
-            ctl.run(&["queue", "quarantine", "release", message["id"].as_str()?]);
-        }
-        ctl.run(&["queue", "retry", "--all"]);
-        ids.iter().all(|id| arrived(&farm.path("maildir")).contains(*id)).then_some(())
+    Harm::Lost.rule_out(|| {
+        until(START, "the messages of the new cluster arrive", || {
+            let parked = ctl.try_json(&["queue", "quarantine", "list"])?;
+            for message in parked["messages"].as_array()? {
+                ctl.run(&["queue", "quarantine", "release", message["id"].as_str()?]);
+            }
+            ctl.run(&["queue", "retry", "--all"]);
+            ids.iter().all(|id| arrived(&farm.path("maildir")).contains(*id)).then_some(())
+        });
     });
 }
 

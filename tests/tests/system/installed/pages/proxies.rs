@@ -4,7 +4,7 @@ use std::path::Path;
 
 use posthouse_tests::faults::netns::in_namespace;
 use posthouse_tests::site::{OFFICE, PRINTER, Page, SOON, Site};
-use posthouse_tests::until;
+use posthouse_tests::{Harm, until};
 
 use super::{has, write};
 
@@ -41,7 +41,9 @@ fn only_the_printer_relays(site: &Site, port: u16, mode: &str) {
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     };
     has(&send(PRINTER), &["{} sent"]);
-    has(&send("10.20.31.99"), &["5.7.54"]);
+    let said = send("10.20.31.99");
+    Harm::Relayed.rule_out(|| assert!(!said.contains("{} sent"), "{said}"));
+    has(&said, &["5.7.54"]);
 
     let subject = format!("Subject: {mode}");
     let message = until(SOON, &subject, || site.mailbox().into_iter().find(|message| message.contains(&subject)));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use posthouse_tests::site::{OFFICE, PRINTER, Page, Site, join_line};
-use posthouse_tests::{Device, Outcome, needs};
+use posthouse_tests::{Device, Harm, Outcome, needs};
 
 use super::{has, in_terminal};
 
@@ -25,7 +25,9 @@ fn the_page_on_two_sites_runs() {
     ["n1", "n2"].into_iter().for_each(|name| site.boot(name));
     site.machine("n1").type_in(page.block("status --strict"));
     site.machine("n1").until("posthousectl queue summary -o json | jq -e '.messages == 0'");
-    assert_eq!(site.mailbox().len(), site.arrived().len(), "a message has arrived twice");
+    Harm::Repeated.rule_out(|| {
+        assert_eq!(site.mailbox().len(), site.arrived().len(), "a message has arrived twice");
+    });
 
     site.machine("n1").type_in(page.block("witness=yes"));
     shows(&site, page.block("site office"));

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use posthouse_tests::Outcome;
 use posthouse_tests::site::{Page, Site};
+use posthouse_tests::{Harm, Outcome};
 
 use super::{has, in_terminal};
 
@@ -53,7 +53,12 @@ fn deliver(site: &mut Site, ids: &BTreeSet<String>) {
 fn nothing_arrived_twice(site: &Site) {
     site.machine("n1")
         .until("posthousectl queue retry --all; posthousectl queue summary -o json | jq -e '.messages == 0'");
-    assert_eq!(site.mailbox().iter().filter(|message| message.contains("@device.example>")).count(), sent_once(site));
+    Harm::Repeated.rule_out(|| {
+        assert_eq!(
+            site.mailbox().iter().filter(|message| message.contains("@device.example>")).count(),
+            sent_once(site)
+        );
+    });
 }
 
 fn sent_once(site: &Site) -> usize {

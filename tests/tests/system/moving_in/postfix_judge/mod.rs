@@ -19,7 +19,7 @@ use posthouse_tests::cluster::{Place, START, Stage};
 use posthouse_tests::dice::Dice;
 use posthouse_tests::faults::netns::Lab;
 use posthouse_tests::servers::postfix::Postfix;
-use posthouse_tests::{Ability, TestCluster, needs, repository, until};
+use posthouse_tests::{Ability, Harm, TestCluster, needs, repository, until};
 use sessions::{DIFFERENCES, INWARD_ALIAS, Replies, Session};
 
 /// The address of Postfix and of the cluster.
@@ -123,6 +123,7 @@ impl Court<'_> {
                     if is_taken && inward.iter().any(|alias| plain(recipient).contains(alias)) {
                         counts.known_differences += usize::from(!is_after_commands);
                     } else if is_taken {
+                        Harm::Relayed.note();
                         wrong.push(format!("only the cluster relays to {recipient}: {session:?}"));
                     }
                 }
