@@ -3,10 +3,11 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . deploy/lib.sh
+. tests/gate/parts.sh
 
 usage() {
     cat <<'END'
-Usage: tests/run.sh [--extended | --full]
+Usage: tests/run.sh [--extended | --full [PART...]]
 
 Checks format and lints, and runs the unit tests and the quick system tests. Without root it names the tests that it
 skipped. It ends with the minutes of each step, and the tests that took the most processor time.
@@ -16,10 +17,13 @@ message, or a panic. If the repeat passes, the gate passes and ends with "FLAKY:
 
   --extended   run the rest of CI instead, as root: the other system tests, the simulation, booted machines, the previous
                release, large servers, a browser, measured times, runs under load, licences and the quickstart
-  --full       run what CI leaves out instead, as root: the documentation of the code, the tests of the size `full`,
-               and those that are larger with POSTHOUSE_TEST_FULL=1. tests/src/sizes.sh lists them
+  --full       run what CI leaves out instead, as root: the named parts, or else the parts that have not passed on this
+               commit. A part takes at most half an hour
   -h, --help   print this help
+
+Parts:
 END
+    describe_parts
 }
 
 # Lines of SECONDS and NAME: when each step began.
@@ -141,7 +145,6 @@ long_tests_at_once=$(at_most 4 $((($(nproc) * 3 + 1) / 2)))
 run_tests() {
     local threads=$1
     shift
-    step "tests"
     if has_nextest; then
         tests/gate/nextest.sh "$work/binaries.json" "$logs" "$threads" "$@"
     else
@@ -161,14 +164,6 @@ run_tests_without() {
     run_tests "${@:2}" "${skipped[@]}"
 }
 
-# run_size SIZE THREADS
-run_size() {
-    local names
-    names=$(named "$1")
-    # shellcheck disable=SC2086 # An argument for each name.
-    run_tests_without 'by hand' "$2" --include-ignored ${names:?}
-}
-
 quick() {
     prepare
     step "format and scripts"
@@ -184,6 +179,7 @@ quick() {
     "$tools/node_modules/.bin/tsc" --noEmit --allowJs --checkJs --strict --target es2022 \
         node/console/assets/console.js
     build
+    step "tests"
     # These tests wait for more than half of their time.
     run_tests "$(at_most 6 $(($(nproc) * 3)))"
 }
@@ -238,6 +234,7 @@ prepare_as_root() {
 extended() {
     local status=0
     prepare_as_root --extended
+    step "tests"
     # Many tests wait, or run alone.
     in_background check_the_rest >"$work/rest.log" 2>&1
     run_tests_without 'full|by hand|unknown' "$long_tests_at_once" --ignored
@@ -252,20 +249,70 @@ extended() {
     [ "$status" = 0 ]
 }
 
+# run_part PART
+run_part() {
+    local size threads names
+    read -r _ size threads _ < <(parts | grep "^$1 ")
+    if [ "$1" = docs ]; then
+        RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --profile first-look
+        return
+    fi
+    names=$(tests_of_parts | awk -v part="$1" '$1 == part { sub(/.*::/, "", $2); print $2 }')
+    if [ "$size" = larger ]; then
+        local -x POSTHOUSE_TEST_FULL=1
+        # A repeat must meet the same faults.
+        local -x POSTHOUSE_SEED=${POSTHOUSE_SEED:-$(date +%s)}
+    fi
+    # shellcheck disable=SC2086 # An argument for each name.
+    run_tests_without 'by hand' "$threads" --include-ignored ${names:?}
+}
+
+# What the run has skipped, and its failed tests.
+remarks() {
+    cat "$POSTHOUSE_GATE" "$logs/verdicts" 2>/dev/null | sort -u || true
+}
+
+# full [PART...]
 full() {
-    prepare_as_root --full
-    RUSTDOCFLAGS="-D warnings" in_background cargo doc --locked --workspace --no-deps --quiet --profile first-look
-    run_size full "$long_tests_at_once"
-    step "the rest of the code's documentation"
-    wait_for_background
-    # These demand a rate of messages, so nothing runs beside them.
-    POSTHOUSE_TEST_FULL=1 run_size larger 1
+    local commit part open
+    local chosen=("$@")
+    local status=0
+    for part in "$@"; do
+        parts | cut -d' ' -f1 | grep -qxF -- "$part" || misuse "unknown part $part"
+    done
+    commit=$(clean_commit)
+    [ $# != 0 ] || mapfile -t chosen < <(open_parts)
+    [ ${#chosen[@]} = 0 ] || prepare_as_root --full
+
+    for part in "${chosen[@]}"; do
+        step "part $part"
+        remarks >"$work/before"
+        [ -z "$commit" ] || rm -f "$passed_parts/$commit/$part"
+        if run_part "$part"; then
+            remarks | comm -13 "$work/before" - >"$work/remarks"
+            note_part "$part" "$commit" <"$work/remarks"
+        else
+            echo "The part $part has FAILED." >>"$POSTHOUSE_GATE"
+            status=1
+        fi
+    done
+
+    open=$(open_parts | xargs)
+    echo "Parts that have not passed on this commit: ${open:-none}"
+    [ -z "$commit" ] || (cd "$passed_parts/$commit" 2>/dev/null && grep -H . -- *) || true
+    return $status
+}
+
+misuse() {
+    echo "error  $*" >&2
+    usage >&2
+    exit 2
 }
 
 case "$*" in
     '') quick ;;
     --extended) extended ;;
-    --full) full ;;
-    -h | --help) usage; exit 0 ;;
-    *) echo "error  unknown argument $*" >&2; usage >&2; exit 2 ;;
+    --full | '--full '*) full "${@:2}" ;;
+    -h | --help) usage ;;
+    *) misuse "unknown argument $*" ;;
 esac

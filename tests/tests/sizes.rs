@@ -1,9 +1,10 @@
 //! `tests/run.sh` and `tests/nextest.toml` select tests by name. A wrong name or size would leave a test out unnoticed.
 #![allow(clippy::unwrap_used)]
 
+use std::path::Path;
 use std::process::Command;
 
-use posthouse_tests::repository;
+use posthouse_tests::{needs, repository};
 use regex::Regex;
 
 /// A line of `tests/src/sizes.sh`.
@@ -54,6 +55,53 @@ fn a_name_selects_no_test_of_another_size() {
             assert!(has_size(&other.path, &named.size), "{} also selects {}", named.name(), other.path);
         }
     }
+}
+
+/// Runs commands in `dir` with the functions of `tests/gate/parts.sh`.
+fn with_parts(dir: &Path, commands: &str) -> String {
+    let mut bash = Command::new("bash");
+    bash.args(["-euc", &format!(". \"$0\"\n{commands}")]).arg(repository().join("tests/gate/parts.sh"));
+    let output = bash.current_dir(dir).env("XDG_CACHE_HOME", dir.join(".git")).output().unwrap();
+    assert!(output.status.success(), "{commands}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn each_test_of_full_runs_in_one_part() {
+    let listed = with_parts(&repository(), "tests_of_parts");
+    let listed: Vec<(&str, &str)> = listed.lines().map(|line| line.split_once(' ').unwrap()).collect();
+    assert_eq!(listed.len(), tests().iter().filter(|test| ["full", "larger"].contains(&test.size.as_str())).count());
+    for (part, path) in &listed {
+        assert_ne!(*part, "none", "{path} needs a part in tests/gate/parts.txt");
+        // The gate selects a test by its name.
+        let name = path.rsplit("::").next().unwrap();
+        assert!(listed.iter().all(|(other, path)| other == part || !path.contains(name)), "{name} runs in two parts");
+    }
+
+    for part in with_parts(&repository(), "parts | awk '$2 != \"-\" { print $1 }'").lines() {
+        assert!(listed.iter().any(|(found, _)| *found == part), "the part {part} has no test");
+    }
+}
+
+#[test]
+fn a_part_has_passed_only_for_its_commit() {
+    needs!("git");
+    let clone = tempfile::tempdir().unwrap();
+    let commit = "git add .; git -c user.name=test -c user.email=test@example.org commit -qm change";
+    let is_open_after = |commands: &str| {
+        let open = with_parts(clone.path(), &format!("{{ {commands}; }} </dev/null >&2; open_parts"));
+        assert!(open.contains("faults\n"), "{open}");
+        open.contains("times\n")
+    };
+    let pass = "note_part times \"$(clean_commit)\"";
+
+    assert!(is_open_after(&format!("git init -q; echo 1 >file; {commit}")));
+    assert!(is_open_after(&format!("echo 2 >file; {pass}; git checkout -q file")), "changed before the run");
+    let changed = "began=$(clean_commit); echo 2 >file; note_part times $began; git checkout -q file";
+    assert!(is_open_after(changed), "changed during the run");
+    assert!(!is_open_after(pass));
+    assert!(is_open_after("echo 2 >file"), "changed after the run");
+    assert!(is_open_after(commit), "another commit");
 }
 
 #[test]
