@@ -4,8 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::process::Stdio;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::load::demand_load;
@@ -20,8 +19,6 @@ use serde_json::{Value, json};
 
 const PACE: Duration = Duration::from_millis(100);
 pub(super) const QUIET: Duration = Duration::from_secs(60);
-/// How long a node that gives its messages away waits for the replies of next hops.
-const REPLIES_WAIT: Duration = Duration::from_secs(30);
 /// As in the tests with SIGKILL: what a next hop accepted before that is recorded.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 
@@ -317,48 +314,6 @@ fn a_drained_node_moves_its_queue_and_can_be_switched_off() {
     cluster.ctl.ok(&["route", "set", "default", "--to", &cluster.sink_addr.to_string(), "--no-wait"]);
     cluster.ctl.ok(&["queue", "retry", "--all", "--on-node", &cluster.nodes[(index + 1) % 3].name]);
     book.settle(&hop, QUIET).demand_at_most(1);
-}
-
-#[test]
-#[ignore = "full: CI has a story of the simulation"]
-fn a_silent_next_hop_does_not_hold_up_a_drain() {
-    let mut cluster = TestCluster::start_on(&stage());
-    cluster.sink.kill();
-    // It swallows the first messages: nothing tells whether it has them.
-    let is_silent = Arc::new(AtomicBool::new(true));
-    let silent = Arc::clone(&is_silent);
-    let hop = NextHop::start_with(cluster.sink_addr, move |_, promise| {
-        if !silent.load(Ordering::SeqCst) {
-            return promise();
-        }
-        while silent.load(Ordering::SeqCst) {
-            std::thread::sleep(PACE);
-        }
-    });
-    cluster.wait_healthy();
-    let index = (cluster.leader() + 1) % 3;
-    cluster.settled();
-    let book = Book::default();
-    load(&cluster, index, &book, "silent").burst(4, 5);
-    let name = cluster.nodes[index].name.clone();
-    // The next hop is still silent when this returns.
-    cluster.ctl.ok(&["node", "drain", &name, "--move-queue"]);
-    assert_eq!(cluster.ctl.json(&["queue", "summary"])["by_node"][&name], 0);
-    // Nothing is left that could end after the machine was taken over.
-    is_silent.store(false, Ordering::SeqCst);
-    book.settle(&hop, QUIET).demand_at_most(1);
-    // Another node has the messages, and the next hop does not even greet: there is no reply to wait for.
-    hop.greets(false);
-    let (book, index) = (Book::default(), (index + 1) % 3);
-    cluster.settled();
-    load(&cluster, index, &book, "ungreeted").burst(4, 5);
-    cluster.ctl.ok(&["node", "resume", &name]);
-    let began = Instant::now();
-    cluster.ctl.ok(&["node", "drain", &cluster.nodes[index].name, "--move-queue"]);
-    let took = ran_since(began);
-    assert!(took < REPLIES_WAIT, "its queue moved after {took:?}");
-    hop.greets(true);
-    book.settle(&hop, QUIET).demand_whole();
 }
 
 #[test]

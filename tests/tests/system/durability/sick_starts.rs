@@ -38,7 +38,6 @@ fn until_unready(cluster: &TestCluster, word: &str) {
     });
 }
 
-/// With `POSTHOUSE_TEST_FULL=1`: the same disk, for the figures of the full run.
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn a_node_starts_on_a_full_disk() {
@@ -78,7 +77,6 @@ fn a_node_starts_on_a_full_disk() {
     until(SOON, "space is reserved again", || disk.path().join("ballast").exists().then_some(()));
 }
 
-/// With `POSTHOUSE_TEST_FULL=1`: the same disk, for the figures of the full run.
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn an_unreadable_disk_damages_no_message() {
@@ -124,7 +122,6 @@ fn an_unreadable_disk_damages_no_message() {
     account.demand_whole();
 }
 
-/// With `POSTHOUSE_TEST_FULL=1`: the same disk, for the figures of the full run.
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn messages_are_refused_while_inodes_are_short() {

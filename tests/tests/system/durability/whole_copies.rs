@@ -5,13 +5,12 @@
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 
 use posthouse_tests::cluster::{START, binary};
 use posthouse_tests::{Book, Harm, Load, NextHop, TestCluster, until};
 
 use super::last_copies::shadow_and_third;
-use super::shadow::{QUIET, cluster, load, shadow_of, until_queues_are_empty};
+use super::shadow::{QUIET, cluster, load, until_queues_are_empty};
 
 /// The first place with the content of a message, in the files of a node's spool that have this ending.
 fn find_content(cluster: &TestCluster, index: usize, ending: &str) -> Option<(PathBuf, usize)> {
@@ -83,45 +82,6 @@ fn allow_takeovers(cluster: &TestCluster) {
     until(START, "a leader takes the setting", || {
         cluster.ctl.run(&["settings", "set", "shadow_takeover_secs=5"]).status.success().then_some(())
     });
-}
-
-#[test]
-#[ignore = "full: CI has a story of the simulation"]
-fn a_former_shadow_keeps_the_only_whole_copy() {
-    let (mut cluster, hop, book) = with_held_messages();
-    let (shadow, third) = shadow_and_third(&cluster);
-    cluster.kill_node(shadow);
-    stop_with_damage(&mut cluster, 0);
-    cluster.restart_node(0);
-    until(START, "the third node is the shadow", || shadow_of(&cluster, 0).filter(|its| *its == third));
-    until(START, "status names the damage", || {
-        cluster.ctl.try_json(&["status"])?["warnings"].to_string().contains("n1 has damaged content of 1").then_some(())
-    });
-    cluster.restart_node(shadow);
-    release(&cluster, &hop, &book, 0);
-    until(2 * START, "the copies return to the next node", || shadow_of(&cluster, 0).filter(|its| *its == shadow));
-}
-
-#[test]
-#[ignore = "full: CI has a story of the simulation"]
-fn a_damaged_copy_is_mended_before_it_is_the_last() {
-    let (mut cluster, hop, book) = with_held_messages();
-    let (shadow, third) = shadow_and_third(&cluster);
-    // So that the copies stay where they are.
-    cluster.kill_node(third);
-    stop_with_damage(&mut cluster, shadow);
-    cluster.restart_node(shadow);
-    until(START, "it is found", || has_logged(&cluster, shadow, "the copy of another node's message is damaged"));
-    until(START, "it is mended", || {
-        // A restart would interrupt that.
-        std::thread::sleep(Duration::from_secs(3));
-        (restart_and_check(&mut cluster, shadow) == 0).then_some(())
-    });
-    cluster.settled();
-    cluster.kill_node(0);
-    cluster.restart_node(third);
-    allow_takeovers(&cluster);
-    release(&cluster, &hop, &book, 0);
 }
 
 #[test]

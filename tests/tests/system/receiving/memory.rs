@@ -10,7 +10,6 @@ use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::clients::tls_dialog::Talk;
 use posthouse_tests::cluster::{Proc, Stage, binary};
-use posthouse_tests::dice::is_full;
 use posthouse_tests::{TestCluster, needs, until};
 
 const MIB: u64 = 1024 * 1024;
@@ -103,7 +102,6 @@ fn rise_during_message(cluster: &TestCluster, by: By) -> [u64; 3] {
     })
 }
 
-/// With `POSTHOUSE_TEST_FULL=1`: four messages instead of two.
 #[test]
 #[ignore = "extended: a long run under load"]
 fn large_messages_do_not_raise_memory() {
@@ -118,7 +116,7 @@ fn large_messages_do_not_raise_memory() {
     cluster.ctl.ok(&["connector", "set", "printers", "--max-message-size", &limit, "--shadow", "require"]);
     cluster.settled();
     let cold = resident(&cluster);
-    for by in [By::Data, By::Bdat].repeat(if is_full() { 2 } else { 1 }) {
+    for by in [By::Data, By::Bdat] {
         let rise = rise_during_message(&cluster, by);
         println!("{by:?}: rises of {:?} KiB while a message of 100 MiB passed", rise.map(|one| one / 1024));
         let is_bounded = rise.iter().all(|one| *one <= RISE_MAX);
