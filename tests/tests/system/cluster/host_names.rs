@@ -27,7 +27,7 @@ const RESOLVER_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCOUNTS: [&str; 6] = ["mfp1", "mfp2", "mfp3", "mfp4", "mfp5", "mfp6"];
 
 #[test]
-#[ignore = "full: CI has unit tests of the look-ups, not a silent name server"]
+#[ignore = "extended: waits for silent name servers"]
 fn mail_and_logins_outlast_the_name_servers() {
     needs!(Ability::Networks, "/usr/sbin/slapd", third_party("usr/sbin/named"), "openssl");
     let mut lab = Lab::new();

@@ -85,7 +85,7 @@ fn status_names_a_slow_disk_or_link() {
 }
 
 #[test]
-#[ignore = "full: CI has promotions on fast disks only"]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_healthy_cluster_has_finished_its_promotion() {
     needs!(Ability::Networks);
     let mut site = SlowSite::start(&binary("posthouse"));

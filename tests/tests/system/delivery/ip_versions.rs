@@ -21,7 +21,7 @@ const ACCEPTS: Script = |_| None;
 const REFUSES_DATA: Script = |command| (command == ".").then_some(NO_PTR);
 
 #[test]
-#[ignore = "full: CI has no next hop that fails over one IP version"]
+#[ignore = "extended: waits for a silent next hop"]
 fn mail_finds_the_ip_version_that_works() {
     needs!(Ability::Networks);
     let mut lab = Lab::new();

@@ -90,7 +90,7 @@ fn the_history_is_filtered_and_the_manual_works() {
 }
 
 #[test]
-#[ignore = "full: CI has searches_are_entries_of_their_own_kind"]
+#[ignore = "extended: fills the audit log of a small disk"]
 fn searches_displace_no_deletion_on_a_small_disk() {
     needs!(Ability::Disks, "curl");
     let disk = Disk::new(100);

@@ -120,7 +120,7 @@ fn lost_messages_and_silent_nodes_are_named() {
 
 /// After a crash a node asks the members for their records, and waits less than a person's question does.
 #[test]
-#[ignore = "full: CI has questions to nodes that answer in time, not a node that is late after a start"]
+#[ignore = "extended: measures times, so it runs alone"]
 fn a_start_shortens_no_wait_for_records() {
     let mut cluster = TestCluster::start();
     cluster.procs[2].as_ref().unwrap().signal(Signal::STOP);
@@ -142,7 +142,7 @@ fn a_start_shortens_no_wait_for_records() {
 
 /// Such a node cannot tell a device from a front that has joined meanwhile.
 #[test]
-#[ignore = "full: CI has the count of refusals in a cluster that has just formed"]
+#[ignore = "extended: restarts all nodes"]
 fn a_node_that_catches_up_lists_no_refused_device() {
     let mut cluster = TestCluster::start();
     (0..3).for_each(|index| cluster.kill_node(index));
