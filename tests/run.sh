@@ -196,26 +196,24 @@ check_licences() {
     cargo deny --offline --locked check --hide-inclusion-graph bans licenses sources
 }
 
-# The extended checks that no busy processor disturbs.
-check_the_rest() {
-    with_lints tests/simulation/run.sh --unoptimised --count 80
-    # Not of the workspace, and built from its sources: what they need must be there too.
-    cargo check --locked --quiet --manifest-path tests/fuzz/Cargo.toml
-    check_licences
+check_workflows() {
+    if [ -x "$tools/actionlint/bin/actionlint" ]; then
+        "$tools/actionlint/bin/actionlint"
+    else
+        echo "SKIPPED the check of the workflows: actionlint comes from conda-forge, by micromamba" >>"$POSTHOUSE_GATE"
+    fi
 }
 
 # prepare_as_root FLAG
 prepare_as_root() {
     [ "$(id -u)" = 0 ] || { echo 'error  these tests need root: sudo -E env "PATH=$PATH" tests/run.sh' "$1" >&2; exit 2; }
     prepare --extended
+}
+
+# The packages' tools, a machine to boot, and the previous release.
+prepare_long_tests() {
     install_packages debhelper lintian mmdebstrap podman rpm runc systemd-container \
         podman-compose netavark aardvark-dns iptables
-
-    if [ -x "$tools/actionlint/bin/actionlint" ]; then
-        "$tools/actionlint/bin/actionlint"
-    else
-        echo "SKIPPED the check of the workflows: actionlint comes from conda-forge, by micromamba" >>"$POSTHOUSE_GATE"
-    fi
 
     # Programs that are built on a newer distribution than Debian 12 need its glibc.
     local glibc
@@ -226,7 +224,6 @@ prepare_as_root() {
     POSTHOUSE_MACHINE=$(tests/machine.sh)
     export POSTHOUSE_MACHINE
 
-    build
     step "the previous release"
     tests/previous_release.sh >/dev/null
 }
@@ -234,18 +231,28 @@ prepare_as_root() {
 extended() {
     local status=0
     prepare_as_root --extended
+    step "workflows, licences and fuzz targets"
+    check_workflows
+    check_licences
+    # Not of the workspace, and built from its sources: what they need must be there too.
+    cargo check --locked --quiet --manifest-path tests/fuzz/Cargo.toml
+    build
+    step "build of the simulation, and clippy"
+    with_lints tests/simulation/run.sh --unoptimised --help >/dev/null
+    prepare_long_tests
+
     step "tests"
-    # Many tests wait, or run alone.
-    in_background check_the_rest >"$work/rest.log" 2>&1
+    # Many tests wait, or run alone, and no busy processor disturbs the simulation.
+    in_background with_lints tests/simulation/run.sh --unoptimised --count 80 >"$work/stories.log" 2>&1
     run_tests_without 'full|by hand|unknown' "$long_tests_at_once" --ignored
 
     step "the README's first command"
     # With the compiler of the tests it finds everything built.
     with_lints tests/quickstart.sh
 
-    step "the rest of the simulation's stories; fuzz targets and licences"
+    step "the rest of the simulation's stories"
     wait_for_background || status=$?
-    cat "$work/rest.log"
+    cat "$work/stories.log"
     [ "$status" = 0 ]
 }
 
@@ -282,7 +289,11 @@ full() {
     done
     commit=$(clean_commit)
     [ $# != 0 ] || mapfile -t chosen < <(open_parts)
-    [ ${#chosen[@]} = 0 ] || prepare_as_root --full
+    if [ ${#chosen[@]} != 0 ]; then
+        prepare_as_root --full
+        build
+        prepare_long_tests
+    fi
 
     for part in "${chosen[@]}"; do
         step "part $part"
