@@ -10,7 +10,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use socket2::{Domain, Socket, Type};
 
@@ -52,6 +53,23 @@ impl Trust {
         let mut config = (*self.0).clone();
         config.alpn_protocols = (0..bytes.div_ceil(256)).map(protocol).collect();
         Self(Arc::new(config))
+    }
+
+    /// Verifies certificates as of this time.
+    #[must_use]
+    pub fn at(self, time: jiff::Timestamp) -> Self {
+        let mut config = (*self.0).clone();
+        config.time_provider = Arc::new(FixedTime(UnixTime::since_unix_epoch(time.as_duration().unsigned_abs())));
+        Self(Arc::new(config))
+    }
+}
+
+#[derive(Debug)]
+struct FixedTime(UnixTime);
+
+impl TimeProvider for FixedTime {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(self.0)
     }
 }
 

@@ -10,7 +10,7 @@ use std::process::Command;
 use aws_lc_rs::digest::{SHA256, digest};
 use jiff::Timestamp;
 use posthouse_tests::cluster::{START, is_report, lock_fixed_ports};
-use posthouse_tests::released::{previous_version, released_file};
+use posthouse_tests::released::{previous_version, released_file, time_of};
 use posthouse_tests::scratch::spare_ballast;
 use posthouse_tests::servers::alert_receiver::AlertReceiver;
 use posthouse_tests::servers::http_proxy::HttpProxy;
@@ -120,7 +120,7 @@ fn a_lone_node_of_0_5_0_keeps_its_queue() {
         answer["messages"].take()
     };
     // The order to deliver alone ends with the process.
-    assert_kept(&without_lease(now), &without_lease(then), "queue_list.messages", false);
+    assert_kept(&without_lease(now), &without_lease(then), "queue_list.messages", time_of("0.5.0"));
     cluster.stop();
 }
 
@@ -157,7 +157,7 @@ pub(super) struct Released {
     version: &'static str,
     nodes: Vec<Proc>,
     pub(super) ctl: Ctl,
-    /// The words before each program, which may set its clock.
+    /// The words before each program, which set its clock.
     under: Vec<String>,
     dir: Scratch,
     /// The last field, so that the processes end before the next test starts its own.
@@ -168,8 +168,7 @@ impl Released {
     pub(super) fn unpack(version: &'static str) -> Self {
         let ports = lock_fixed_ports();
         let dir = Scratch::in_memory();
-        let stopped = STOPPED.iter().find(|(known, _)| *known == version);
-        let under = stopped.map(|(_, time)| at_time(dir.path(), time.parse().unwrap())).unwrap_or_default();
+        let under = at_time(dir.path(), time_of(version));
         let contexts = dir.path().join("ctl").display().to_string();
         let ctl = Ctl::new(&["--config-dir", &contexts, "--context", "quickstart"]).under(under.clone());
         let cluster = Self { version, nodes: Vec::new(), ctl, under, dir, _ports: ports };
@@ -278,7 +277,7 @@ impl Released {
             return;
         }
         let words: Vec<&str> = name.split('_').map(|word| if word == "1h" { "30000d" } else { word }).collect();
-        assert_kept(&self.ctl.json(&words), &then, name, self.under.is_empty());
+        assert_kept(&self.ctl.json(&words), &then, name, time_of(self.version));
     }
 
     /// The nodes of 0.5.0 cannot store these settings, and a stored connector needs none to repair line ends.
@@ -297,7 +296,7 @@ impl Released {
     }
 
     fn logs_in(&self, user: &str, password: &str) {
-        let trust = Trust::of(&self.dir.path().join("ca.pem"));
+        let trust = Trust::of(&self.dir.path().join("ca.pem")).at(time_of(self.version));
         let mut wire = until(START, "TLS begins", || {
             let mut wire = Wire::greeted("127.0.0.1", SUBMISSION).ok()?;
             wire.expect_to("EHLO app.example", "250").ok()?;
@@ -310,7 +309,7 @@ impl Released {
 
     fn user_and_token_are_viewers(&self) {
         for name in ["helpdesk", "monitoring"] {
-            let ctl = Ctl::new(&["--config-dir", &self.path(name)]);
+            let ctl = Ctl::new(&["--config-dir", &self.path(name)]).under(self.under.clone());
             ctl.ok(&["context", "add", name, "--from-file", &self.path(&format!("{name}.toml"))]);
             let domains = ctl.ok(&["--context", name, "domain", "list"]);
             assert!(domains.contains("partner-inside.example"), "{name}: {domains}");
@@ -506,10 +505,6 @@ impl Released {
     }
 }
 
-/// Just after these clusters were killed. Their programs run at this time, because much of their data expires.
-const STOPPED: [(&str, &str); 3] =
-    [("0.3.0", "2026-12-29T18:03:00Z"), ("0.4.0", "2027-01-01T21:35:00Z"), ("0.5.0", "2027-01-05T16:00:30Z")];
-
 pub(super) const FRONT: SocketAddr = local(22_525);
 /// Port 587 of `n1`.
 const SUBMISSION: SocketAddr = local(23_587);
@@ -543,15 +538,14 @@ fn queued_ids() -> Vec<String> {
     queued.chain(held).chain(["<queued-large@kept.example>".to_owned()]).collect()
 }
 
-/// Checks that everything in `then` is still in `now`. Later versions may add fields. `is_aged`: the cluster runs at
-/// today's time.
-fn assert_kept(now: &Value, then: &Value, place: &str, is_aged: bool) {
+/// Checks that everything in `then` is still in `now`. Later versions may add fields. `time` is the cluster's.
+fn assert_kept(now: &Value, then: &Value, place: &str, time: Timestamp) {
     match then {
         Value::Object(fields) => {
             for (name, then) in fields.iter().filter(|(name, _)| !is_break(name)) {
                 assert!(now.get(name).is_some(), "{place} lacks {name}: {now}");
                 if !is_volatile(place, name) {
-                    assert_kept(&now[name], then, &format!("{place}.{name}"), is_aged);
+                    assert_kept(&now[name], then, &format!("{place}.{name}"), time);
                 }
             }
         }
@@ -572,8 +566,8 @@ fn assert_kept(now: &Value, then: &Value, place: &str, is_aged: bool) {
         }
         Value::Array(items) => {
             // Join tokens and queue rules are listed until they expire.
-            let ages = is_aged && (place.ends_with(".tokens") || place.ends_with(".rules"));
-            let mut items: Vec<&Value> = items.iter().filter(|item| !(ages && has_expired(item))).collect();
+            let ages = place.ends_with(".tokens") || place.ends_with(".rules");
+            let mut items: Vec<&Value> = items.iter().filter(|item| !(ages && has_expired(item, time))).collect();
             if place == "status.certificates" {
                 // A front's certificate is listed while the front is connected, and a user's once it has been used.
                 items.retain(|item| item["kind"] != "front" && item["name"] != "stays");
@@ -587,15 +581,15 @@ fn assert_kept(now: &Value, then: &Value, place: &str, is_aged: bool) {
             for (index, then) in items.into_iter().enumerate() {
                 let same = |now: &&Value| now["key"] == then["key"];
                 let found = if is_open { now.as_array().into_iter().flatten().find(same) } else { now.get(index) };
-                assert_kept(found.unwrap_or(&Value::Null), then, &format!("{place}[{index}]"), is_aged);
+                assert_kept(found.unwrap_or(&Value::Null), then, &format!("{place}[{index}]"), time);
             }
         }
         _ => assert_eq!(now, then, "{place}"),
     }
 }
 
-fn has_expired(item: &Value) -> bool {
-    item["expires_at"].as_str().unwrap().parse::<Timestamp>().unwrap() <= Timestamp::now()
+fn has_expired(item: &Value, time: Timestamp) -> bool {
+    item["expires_at"].as_str().and_then(|end| end.parse::<Timestamp>().ok()).is_some_and(|end| end <= time)
 }
 
 /// Whether a field changes in a running cluster, or is a text for people. `place` begins with the name of the answer.
