@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::cluster::START;
+use posthouse_tests::faults::strikes::in_rotation;
 use posthouse_tests::{Device, Outcome, TestCluster, claims, until};
+use rustix::process::Signal;
 use serde_json::json;
 
 #[test]
@@ -20,6 +22,23 @@ fn planned_work_on_one_cluster() {
         lead_and_copies_move_before_a_removal,
         an_emptied_node_is_not_waited_for,
     }
+}
+
+/// A machine that has lost its power closes no connection either.
+#[test]
+#[ignore = "extended: a quick test covers its subject"]
+fn a_silent_peer_keeps_no_node_from_joining_again() {
+    let cluster = TestCluster::start();
+    let index = (cluster.settled().leader + 1) % 3;
+    let token = cluster.token("voter");
+    let own = cluster.own_ctl(index);
+    // The front has a connection to the cluster port of each node that is in its rotation.
+    in_rotation(&cluster, index);
+    cluster.front.as_ref().unwrap().signal(Signal::STOP);
+
+    own.says("node leave --force --yes", 0, &[]);
+    own.says(&format!("node add --token {token}"), 0, &[]);
+    cluster.wait_healthy();
 }
 
 /// What the history has, the oldest first.
