@@ -31,6 +31,12 @@ impl Failed {
     pub fn was_disturbed(&self) -> bool {
         disturbed(self.from, self.to.min(self.from + MESSAGE_MAX))
     }
+
+    /// Whether a pause of the machine may have cut the connection, before or after the banner: keepalived then moves
+    /// the virtual IP by itself, without a drain of the sessions.
+    pub fn is_cut_by_pause(&self) -> bool {
+        matches!(self.outcome, Outcome::Broken(_) | Outcome::NoBanner(_)) && self.was_disturbed()
+    }
 }
 
 /// The results of all messages.

@@ -169,10 +169,8 @@ fn an_upgrade_refuses_no_client(site: &Site) {
         let now = front_process(site, name);
         assert!(now != before && now.trim().ends_with("/usr/bin/posthouse"), "{before} {now}");
     }
-    // During a pause of the test machine the address may move by itself, without a drain of the sessions.
-    let is_excused = |message: &Failed| matches!(message.outcome, Outcome::Broken(_)) && message.was_disturbed();
     let counts = format!("accepted {}, lost 0, not accepted {}", sent.accepted, sent.failed.len());
-    assert!(sent.failed.iter().all(is_excused) && sent.accepted > 50, "{counts}");
+    assert!(sent.failed.iter().all(Failed::is_cut_by_pause) && sent.accepted > 50, "{counts}");
     println!("UPGRADE of three machines: {counts}");
 }
 

@@ -8,9 +8,10 @@ mod virtual_machines;
 
 use std::path::Path;
 
+use posthouse_tests::clients::never_retry::Failed;
 use posthouse_tests::faults::netns::in_namespace;
 use posthouse_tests::site::{Machine, OFFICE, Page, SOON, Site, VIRTUAL_IP};
-use posthouse_tests::{Device, Outcome, claims, needs, shells, until};
+use posthouse_tests::{Device, claims, needs, shells, until};
 
 use self::backup::{backups_restore_objects, empty_machines_are_restored};
 use self::migration::exchange_is_switched_off;
@@ -93,7 +94,7 @@ fn planned_work_loses_nothing(site: &mut Site) {
     site.machine(&holder).until("posthousectl status --strict; systemctl is-active keepalived");
 
     let sent = load.finish(site);
-    assert!(sent.failed.iter().all(|message| matches!(message.outcome, Outcome::Broken(_)) && message.was_disturbed()));
+    assert!(sent.failed.iter().all(Failed::is_cut_by_pause));
     println!("PLANNED WORK: accepted {}, lost 0, cut by pauses {}", sent.accepted, sent.failed.len());
 }
 
