@@ -5,6 +5,8 @@
 //! Where a signature (DKIM, ARC) may cover the header, fields are added, removed if no recipient may see them, and
 //! folded if a line is too long. Nothing else is changed.
 
+use std::borrow::Cow;
+
 use jiff::fmt::rfc2822::DateTimeParser;
 use memchr::memmem;
 
@@ -147,8 +149,8 @@ pub(super) fn repair(header: Vec<u8>, defaults: &DefaultFields<'_>) -> RepairedH
 struct Found<'a> {
     is_signed: bool,
     date: bool,
-    /// The value of the first usable `From`.
-    from: Option<&'a [u8]>,
+    /// The value with which the first usable `From` leaves.
+    from: Option<Cow<'a, [u8]>>,
     message_id: Option<String>,
     single: [bool; SINGLE.len()],
     /// The values of repeated lists of addresses, each after a comma.
@@ -187,17 +189,7 @@ impl<'a> Found<'a> {
                 false => Verdict::Drop,
             }
         } else if is(b"from") {
-            // Different `From` fields stay: which of them is the author's is not known.
-            let is_usable = is_signed || !(matches!(value, b"" | b"<>") || self.from == Some(value));
-            self.from = self.from.or_else(|| is_usable.then_some(value));
-            match is_usable {
-                false => Verdict::Drop,
-                true if is_signed => Verdict::Keep,
-                true if has_address(value) => with_quoted_name(value)
-                    .or_else(|| repaired_author(value))
-                    .map_or(Verdict::Keep, |value| with_value(name, &value)),
-                true => Verdict::Replace(with_address(value, defaults.from)),
-            }
+            self.check_author(name, value, is_signed, defaults.from)
         } else if is(b"message-id") {
             self.check_message_id(value, is_signed)
         } else if let Some(at) = SINGLE.iter().position(|single| is(single))
@@ -211,6 +203,34 @@ impl<'a> Found<'a> {
         } else {
             repaired.map_or(Verdict::Keep, |value| with_value(name, &value))
         }
+    }
+
+    /// Different `From` fields stay: which of them is the author's is not known.
+    fn check_author(&mut self, name: &[u8], value: &'a [u8], is_signed: bool, default: &str) -> Verdict {
+        if is_signed {
+            self.from.get_or_insert(Cow::Borrowed(value));
+            return Verdict::Keep;
+        }
+        if matches!(value, b"" | b"<>") {
+            return Verdict::Drop;
+        }
+
+        let verdict = if has_address(value) {
+            let repaired = with_quoted_name(value).or_else(|| repaired_author(value));
+            repaired.map_or(Verdict::Keep, |value| with_value(name, &value))
+        } else {
+            Verdict::Replace(with_address(value, default))
+        };
+        // Two fields may become equal by their repair.
+        let leaving = match &verdict {
+            Verdict::Replace(line) => Cow::Owned(value_of(line).to_vec()),
+            Verdict::Keep | Verdict::Drop => Cow::Borrowed(value),
+        };
+        if self.from.as_ref() == Some(&leaving) {
+            return Verdict::Drop;
+        }
+        self.from.get_or_insert(leaving);
+        verdict
     }
 
     fn check_message_id(&mut self, value: &[u8], is_signed: bool) -> Verdict {
@@ -490,6 +510,15 @@ mod tests {
             let (once, id) = repaired(&format!("Subject: x\r\n{header}\r\n"));
             prop_assert_eq!(repaired(&once), (once.clone(), id));
             prop_assert!(once.ends_with("\r\n\r\n"));
+        }
+    }
+
+    #[test]
+    fn authors_that_become_equal_leave_once() {
+        for twice in ["From:<\r\nFrom:<<\r\n", "From: <scan@corp.example>\r\nFrom: <scanner>\r\n"] {
+            let (header, _) = repaired(&format!("{twice}\r\n"));
+            assert_eq!(header.matches("From:").count(), 1, "{header}");
+            assert!(header.contains(FROM), "{header}");
         }
     }
 
