@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use posthouse_runtime::shared_secret::binding;
@@ -35,6 +35,8 @@ const UNKNOWN_MAX: usize = 64;
 const ACCEPTED_MAX: usize = 16;
 /// Bytes of one read. rustls alone reads 4 KiB at a time, and all copies of messages pass here.
 const READ_BYTES: usize = 64 << 10;
+/// How long open calls may go on after the end of the scope. Less than a node waits for its tasks.
+const CLOSING_MAX: Duration = Duration::from_secs(5);
 
 /// Identifies the caller.
 #[must_use]
@@ -59,6 +61,31 @@ struct Conn<S> {
     info: PeerInfo,
     /// Of a caller without a certificate: the connection ends when another one needs the place.
     place: Option<Place>,
+    /// Ends [`CLOSING_MAX`] after the scope; `None` from then on.
+    closing: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+}
+
+impl<S> Conn<S> {
+    fn new(stream: S, info: PeerInfo, place: Option<Place>, scope: Scope) -> Self {
+        let closing = async move {
+            scope.ended().await;
+            tokio::time::sleep(CLOSING_MAX).await;
+        };
+        Self { stream, info, place, closing: Some(Box::pin(closing)) }
+    }
+
+    /// Fails a read or write that still waits after the end of the scope. HTTP/2 closes a connection only when the peer
+    /// has answered, and until then the services keep the stores of the node open.
+    fn unless_closed<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if polled.is_ready() {
+            return polled;
+        }
+        if let Some(closing) = &mut self.closing {
+            ready!(closing.as_mut().poll(cx));
+            self.closing = None;
+        }
+        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+    }
 }
 
 impl<S> Connected for Conn<S> {
@@ -75,21 +102,25 @@ impl<S: AsyncRead + Unpin> AsyncRead for Conn<S> {
             self.place = None;
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
+        self.unless_closed(cx, polled)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Conn<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
+        let polled = Pin::new(&mut self.stream).poll_write(cx, buf);
+        self.unless_closed(cx, polled)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        let polled = Pin::new(&mut self.stream).poll_flush(cx);
+        self.unless_closed(cx, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        let polled = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.unless_closed(cx, polled)
     }
 }
 
@@ -123,6 +154,7 @@ pub fn serve_tls(
             let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
             let (sender, cluster_id) = (sender.clone(), cluster_id.clone());
             let (identities, throttle) = (Arc::clone(&identities), Arc::clone(&throttle));
+            let serving = accepting.clone();
             accepting.spawn_until_ended(async move {
                 let _ = tcp.set_nodelay(true);
                 let tcp = BufReader::with_capacity(READ_BYTES, tcp);
@@ -139,7 +171,7 @@ pub fn serve_tls(
                             identities.note_peer(&info, expires_at_ms);
                         }
                         let place = (info.identity == PeerIdentity::Anonymous).then_some(place);
-                        let _ = sender.send(Ok(Conn { stream, info, place })).await;
+                        let _ = sender.send(Ok(Conn::new(stream, info, place, serving))).await;
                     }
                     Some(Ok(Err(error)))
                         if is_member && is_of_another_cluster(&error) && throttle.is_due(from.ip()) =>
@@ -198,6 +230,7 @@ pub fn bind_local(path: &Path) -> io::Result<UnixListener> {
 /// Serves `router` on the local socket until the scope ends.
 pub fn serve_local(listener: UnixListener, router: Router, scope: &Scope) {
     let (sender, receiver) = mpsc::channel::<io::Result<Conn<UnixStream>>>(ACCEPTED_MAX);
+    let serving = scope.clone();
     scope.spawn_until_ended(async move {
         loop {
             match listener.accept().await {
@@ -207,7 +240,7 @@ pub fn serve_local(listener: UnixListener, router: Router, scope: &Scope) {
                         .peer_cred()
                         .map_or(PeerIdentity::Anonymous, |peer| PeerIdentity::Local { uid: peer.uid() });
                     let info = PeerInfo { identity, from: "unix".to_owned(), key: String::new(), binding: None };
-                    if sender.send(Ok(Conn { stream, info, place: None })).await.is_err() {
+                    if sender.send(Ok(Conn::new(stream, info, None, serving.clone()))).await.is_err() {
                         return;
                     }
                 }
