@@ -501,6 +501,29 @@ impl Spool {
         self.store.break_writes.store(true, Ordering::SeqCst);
     }
 
+    /// Refuses all later messages and copies, as on a disk that is nearly full.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn take_all_room(&self) {
+        self.store.lacks_room.store(true, Ordering::SeqCst);
+    }
+
+    /// Lets all later writes wait, as on a disk that hangs, until the returned value is dropped.
+    #[cfg(any(test, feature = "testing"))]
+    pub async fn hold_writes(&self) -> impl Send + use<> {
+        let (hold, held) = std::sync::mpsc::sync_channel::<()>(0);
+        let (begin, begun) = oneshot::channel();
+        let work = move |_: &mut BatchBuilder<'_>| {
+            let _ = begin.send(());
+            let _ = held.recv();
+            Ok(0)
+        };
+
+        let (done, _) = oneshot::channel();
+        self.committer.send(Change::Alone { work: Box::new(work), done }).await.expect("the spool is open");
+        begun.await.expect("the committer runs");
+        hold
+    }
+
     /// Overwrites the first chunk of a message on disk.
     #[cfg(any(test, feature = "testing"))]
     pub fn damage(&self, id: MessageId) {

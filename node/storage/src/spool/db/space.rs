@@ -148,6 +148,10 @@ impl Store {
 
     /// Whether `bytes` more of new messages would leave the reserve.
     pub(in crate::spool) fn has_room_for(&self, bytes: u64) -> bool {
+        #[cfg(any(test, feature = "testing"))]
+        if self.lacks_room.load(Ordering::SeqCst) {
+            return false;
+        }
         self.last_free.is_at_least(self.plan.reserve().saturating_add(bytes), || self.free_bytes())
     }
 

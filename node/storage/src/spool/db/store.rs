@@ -78,6 +78,9 @@ pub(in crate::spool) struct Store {
     pub(in crate::spool) counters: Counters,
     #[cfg(any(test, feature = "testing"))]
     pub(in crate::spool) break_writes: AtomicBool,
+    /// The disk counts as having no room for new messages.
+    #[cfg(any(test, feature = "testing"))]
+    pub(in crate::spool) lacks_room: AtomicBool,
 }
 
 /// Counters for metrics, upkeep and tests.
@@ -139,6 +142,8 @@ impl Store {
             counters: Counters::default(),
             #[cfg(any(test, feature = "testing"))]
             break_writes: AtomicBool::new(false),
+            #[cfg(any(test, feature = "testing"))]
+            lacks_room: AtomicBool::new(false),
         })
     }
 
