@@ -54,8 +54,7 @@ pub(super) async fn expire(shared: Arc<Shared>) {
 /// Proposes what this node decides about the copies of its own messages.
 pub(super) async fn decide(shared: Arc<Shared>) {
     let mut resigned: Option<Instant> = None;
-    // The revision of the assignment on which a proposal of its takeover was last made and not refused.
-    let mut proposed_on: Option<u64> = None;
+    let mut proposals = TakeoverProposals::default();
     let (mut placement, mut copied) = (Placement::new(), CopiedMessages::new());
     loop {
         tick(DECISION_INTERVAL).await;
@@ -128,12 +127,33 @@ pub(super) async fn decide(shared: Arc<Shared>) {
         }
         let (revision, may_take_effect) =
             (view.state.shadow_revision(id), shared.propose(&view.state, id, change).await);
-        if is_resigning && may_take_effect {
-            proposed_on = Some(revision);
-        } else if is_resigning && proposed_on != Some(revision) {
-            // A repeated proposal is refused if the first has taken effect, which the state here may not show yet.
-            shared.resigned_at.store(0, Ordering::SeqCst);
+        if is_resigning {
+            proposals.note(revision, may_take_effect);
+            if proposals.are_all_refused(revision) {
+                shared.resigned_at.store(0, Ordering::SeqCst);
+            }
         }
+    }
+}
+
+/// The proposals of this node to have its own messages taken over.
+#[derive(Default)]
+pub(super) struct TakeoverProposals {
+    /// The revision of the assignment on which a proposal was last made and not refused.
+    open_on: Option<u64>,
+}
+
+impl TakeoverProposals {
+    pub(super) fn note(&mut self, revision: u64, may_take_effect: bool) {
+        // A repeated proposal is refused if the first has taken effect, which the state here may not show yet.
+        if may_take_effect {
+            self.open_on = Some(revision);
+        }
+    }
+
+    /// Whether no proposal on this revision takes effect, so that the node may have its lease again.
+    pub(super) fn are_all_refused(&self, revision: u64) -> bool {
+        self.open_on != Some(revision)
     }
 }
 

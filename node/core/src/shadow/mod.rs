@@ -184,36 +184,7 @@ impl Shadows {
     /// # Errors
     /// When the disk fails.
     pub async fn start(deps: ShadowDeps, scope: &Scope) -> Result<Self, SpoolError> {
-        let spool_id = deps.spool.copies().spool_id().await?;
-        let single_before = AtomicU64::new(deps.spool.stats().messages + deps.spool.failed().totals().messages);
-        // The state may be older than the takeover of this node's messages: then the spool knows more.
-        let epoch = deps.raft.current_view().state.epoch_of(deps.node_id);
-        if epoch > deps.spool.copies().epoch() {
-            deps.spool.copies().begin_epoch(epoch).await?;
-        }
-        let taken_alone = watch::Sender::new(deps.spool.copies().taken_alone().await?);
-        let link = LinkFacts { answered_ms: AtomicU64::new(uptime_ms()), ..LinkFacts::default() };
-        let shared = Arc::new(Shared {
-            single_before,
-            deps,
-            spool_id,
-            process: u64::from_be_bytes(crate::pki::random()).max(1),
-            link,
-            avoided: Mutex::default(),
-            resigned_at: AtomicU64::new(0),
-            gave_up_before: AtomicU64::new(posthouse_storage::spool::FIRST_EPOCH),
-            asked_before: AtomicU64::new(0),
-            hands_over: AtomicBool::new(false),
-            alone_since_ms: Mutex::default(),
-            taken_alone,
-            compare_again: Notify::new(),
-            receiving: Mutex::default(),
-            large_clients: watch::Sender::default(),
-            leftovers: Mutex::default(),
-            adopted: Mutex::default(),
-            collected: Mutex::default(),
-            scope: scope.clone(),
-        });
+        let shared = Arc::new(Shared::open(deps, scope).await?);
         scope.spawn_until_ended(lease::keep(Arc::clone(&shared)));
         scope.spawn_until_ended(alone::propose_takeovers(Arc::clone(&shared)));
         scope.spawn_until_ended(control::expire(Arc::clone(&shared)));
@@ -272,6 +243,39 @@ impl Shadows {
 }
 
 impl Shared {
+    async fn open(deps: ShadowDeps, scope: &Scope) -> Result<Self, SpoolError> {
+        let spool_id = deps.spool.copies().spool_id().await?;
+        let single_before = AtomicU64::new(deps.spool.stats().messages + deps.spool.failed().totals().messages);
+        // The state may be older than the takeover of this node's messages: then the spool knows more.
+        let epoch = deps.raft.current_view().state.epoch_of(deps.node_id);
+        if epoch > deps.spool.copies().epoch() {
+            deps.spool.copies().begin_epoch(epoch).await?;
+        }
+        let taken_alone = watch::Sender::new(deps.spool.copies().taken_alone().await?);
+        let link = LinkFacts { answered_ms: AtomicU64::new(uptime_ms()), ..LinkFacts::default() };
+        Ok(Self {
+            single_before,
+            deps,
+            spool_id,
+            process: u64::from_be_bytes(crate::pki::random()).max(1),
+            link,
+            avoided: Mutex::default(),
+            resigned_at: AtomicU64::new(0),
+            gave_up_before: AtomicU64::new(posthouse_storage::spool::FIRST_EPOCH),
+            asked_before: AtomicU64::new(0),
+            hands_over: AtomicBool::new(false),
+            alone_since_ms: Mutex::default(),
+            taken_alone,
+            compare_again: Notify::new(),
+            receiving: Mutex::default(),
+            large_clients: watch::Sender::default(),
+            leftovers: Mutex::default(),
+            adopted: Mutex::default(),
+            collected: Mutex::default(),
+            scope: scope.clone(),
+        })
+    }
+
     fn node_id(&self) -> u64 {
         self.deps.node_id
     }

@@ -129,6 +129,12 @@ impl Step {
     }
 }
 
+/// A leader that has removed itself steps down a moment later, and the next change is for its successor.
+fn may_change_group(metrics: &RaftMetrics<u64, RaftNode>) -> bool {
+    let is_in_group = metrics.membership_config.membership().get_node(&metrics.id).is_some();
+    metrics.state == ServerState::Leader && is_in_group
+}
+
 fn entries_behind(metrics: &RaftMetrics<u64, RaftNode>, id: u64) -> Option<u64> {
     let matched = (*metrics.replication.as_ref()?.get(&id)?)?;
     Some(metrics.last_log_index?.saturating_sub(matched.index))
@@ -138,9 +144,7 @@ impl RaftHandle {
     /// The next change, if this member leads and has the whole state.
     fn membership_step(&self, waited: Duration) -> Next {
         let metrics = self.inner.raft.metrics().borrow().clone();
-        // A leader that has removed itself steps down a moment later, and the next change is for its successor.
-        let is_in_group = metrics.membership_config.membership().get_node(&metrics.id).is_some();
-        if metrics.state != ServerState::Leader || !is_in_group {
+        if !may_change_group(&metrics) {
             return Next::Nothing;
         }
         // A new leader may not have applied all entries of earlier terms yet, and one of them may add a member. An
