@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use openraft::{CommittedLeaderId, EntryPayload};
 use posthouse_policy::state::{Command, Outcome};
 use posthouse_proto::v1::peer_client::PeerClient;
 use posthouse_proto::v1::{self as pb, snapshot_part::Part};
@@ -16,7 +17,8 @@ use super::fixtures::{
     wait_until,
 };
 use super::handle::LogLimits;
-use super::{Committed, Dial, ProposeError};
+use super::types::{Entry, LogId};
+use super::{Committed, Dial, ProposeError, codec};
 
 const SMALL: LogLimits = LogLimits { snapshot_every: 20, entries_kept: 5 };
 
@@ -429,6 +431,30 @@ fn a_received_damaged_snapshot_is_refused() {
         client.install_snapshot(parts).await.unwrap_err()
     });
     assert_eq!(refused.code(), Code::DataLoss);
+    applied(&n1, put_domain("still-alive.example"));
+}
+
+#[test]
+fn entries_with_a_gap_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let n1 = first(dir.path(), LogLimits::default());
+    let status = n1.handle.status();
+    let term = status.term + 1;
+    let after_gap = LogId::new(CommittedLeaderId::new(term, 2), status.last_log + 10);
+    let request = pb::AppendEntriesRequest {
+        from: 2,
+        vote: Some(pb::VoteIdent { term, node: 2, committed: true }),
+        entries: vec![codec::log_entry(&Entry { log_id: after_gap, payload: EntryPayload::Blank })],
+        cluster_id: CLUSTER.to_owned(),
+        ..pb::AppendEntriesRequest::default()
+    };
+
+    let address = n1.address.to_string();
+    let answer = n1.run(|handle| async move {
+        let channel = handle.calls().channel(PlainDialer::new("n2").channel(&address, "n1"), None);
+        PeerClient::new(channel).append_entries(request).await
+    });
+    assert_eq!(answer.unwrap_err().code(), Code::InvalidArgument);
     applied(&n1, put_domain("still-alive.example"));
 }
 

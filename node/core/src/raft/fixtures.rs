@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use posthouse_policy::connector::DomainKind;
-use posthouse_policy::state::{AcceptedDomain, Change, Command, JoinRole, JoinToken};
+use posthouse_policy::state::{AcceptedDomain, Change, ClusterState, Command, JoinRole, JoinToken, StateView};
+use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::Scope;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -26,7 +27,7 @@ use crate::pki::{PeerIdentity, PeerInfo};
 const TOKEN: &str = "token";
 const TOKEN_HASH: &str = "00ff";
 
-pub(super) fn create_token() -> Command {
+pub(crate) fn create_token() -> Command {
     command(Change::CreateJoinToken {
         token: JoinToken {
             id: TOKEN.to_owned(),
@@ -39,7 +40,7 @@ pub(super) fn create_token() -> Command {
     })
 }
 
-pub(super) fn add_member(name: &str, address: &str) -> Command {
+pub(crate) fn add_member(name: &str, address: &str) -> Command {
     command(Change::AddMember {
         token_id: TOKEN.to_owned(),
         secret_sha256: TOKEN_HASH.to_owned(),
@@ -130,26 +131,30 @@ pub(super) fn bind(address: Option<SocketAddr>) -> std::net::TcpListener {
     }
 }
 
+fn options(id: u64, name: &str, address: SocketAddr, dir: &Path) -> RaftOptions {
+    RaftOptions {
+        limits: LogLimits::default(),
+        data_dir: dir.to_owned(),
+        watermark_copy: dir.join("raft.confirmed"),
+        is_new: true,
+        address: address.to_string(),
+        seed_addresses: Vec::new(),
+        node_id: id,
+        node_name: name.to_owned(),
+        cluster_id: CLUSTER.to_owned(),
+        times: crate::raft_times::RaftTimes::DEFAULT,
+        dialer: PlainDialer::new(name),
+        local_facts: Arc::new(|| LocalFacts { ready: true, version: "9.9".to_owned(), ..LocalFacts::default() }),
+        data_key: Arc::new(|| vec![7; 32]),
+    }
+}
+
 impl TestNode {
     pub(super) fn start(id: u64, name: &str, listener: std::net::TcpListener, dir: &Path, limits: LogLimits) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let address = listener.local_addr().unwrap();
         listener.set_nonblocking(true).unwrap();
-        let options = RaftOptions {
-            limits,
-            data_dir: dir.to_owned(),
-            watermark_copy: dir.join("raft.confirmed"),
-            is_new: true,
-            address: address.to_string(),
-            seed_addresses: Vec::new(),
-            node_id: id,
-            node_name: name.to_owned(),
-            cluster_id: CLUSTER.to_owned(),
-            times: crate::raft_times::RaftTimes::DEFAULT,
-            dialer: PlainDialer::new(name),
-            local_facts: Arc::new(|| LocalFacts { ready: true, version: "9.9".to_owned(), ..LocalFacts::default() }),
-            data_key: Arc::new(|| vec![7; 32]),
-        };
+        let options = RaftOptions { limits, ..options(id, name, address, dir) };
         let scope = Scope::new();
         let started = runtime.spawn(async move {
             // A killed member's last write may still hold the database's lock.
@@ -200,6 +205,26 @@ impl TestNode {
 
     pub(super) fn revision(&self) -> u64 {
         self.handle.view().borrow().revision
+    }
+}
+
+impl RaftHandle {
+    /// A member of no Raft group. The test gives it its states and confirmations, and its proposals find no leader.
+    pub(crate) async fn open_scripted(id: u64, name: &str, address: SocketAddr, dir: &Path, scope: &Scope) -> Self {
+        Self::open(options(id, name, address, dir), scope).await.unwrap()
+    }
+
+    pub(crate) fn publish(&self, state: ClusterState, revision: u64) {
+        let view = Arc::new(StateView::build(state, revision, None));
+        self.inner.publisher.lock().unwrap().as_ref().unwrap().send_replace(view);
+    }
+
+    /// Lets the state count as just confirmed by a quorum for the next hour, however slowly the test runs.
+    pub(crate) fn confirm_state(&self) {
+        let later_ms = uptime_ms() + 3_600_000;
+        // The first message after a silence confirms nothing.
+        self.on_leader_contact(Some(0), 0, later_ms);
+        self.on_leader_contact(Some(0), 0, later_ms + 500);
     }
 }
 

@@ -237,7 +237,7 @@ pub(crate) struct Inner {
     view: watch::Receiver<Arc<StateView>>,
     /// Keeps `view` open until the shutdown. openraft drops the state machine when it fails, and the node must still
     /// deliver its queue and tell fronts that it is not ready.
-    publisher: Mutex<Option<watch::Sender<Arc<StateView>>>>,
+    pub(super) publisher: Mutex<Option<watch::Sender<Arc<StateView>>>>,
     /// When a leader last sent something.
     last_leader_contact: Mutex<Option<Instant>>,
     /// For how long this process has run since openraft last published metrics.

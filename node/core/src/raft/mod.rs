@@ -22,7 +22,7 @@ mod cluster_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod fake;
 #[cfg(test)]
-mod fixtures;
+pub(crate) mod fixtures;
 
 pub use apply_lag::ApplyProgress;
 pub use codec::CodecError;

@@ -140,7 +140,10 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
+    use posthouse_policy::state::Change;
+
     use super::*;
+    use crate::shadow::fixtures::cluster;
 
     #[test]
     fn a_lease_ends_by_itself() {
@@ -157,5 +160,22 @@ mod tests {
         lease.set(uptime_ms() + 60_000);
         lease.run_out();
         assert!(lease.is_valid());
+    }
+
+    #[tokio::test]
+    async fn a_fenced_node_does_not_renew_its_lease() {
+        let (mut log, [primary, shadow]) = cluster().await;
+        let owner = log.set_shadow(&primary, &shadow);
+        primary.shared.deps.raft.confirm_state();
+
+        for is_fenced in [true, false] {
+            log.change(Change::SetFence { primary: owner.node_id, epoch: owner.epoch, is_fenced });
+            log.publish([&primary]);
+            let before_ms = uptime_ms();
+            primary.shared.renew_lease(false).await;
+
+            let until_ms = primary.shared.deps.lease.0.load(Ordering::SeqCst);
+            assert_eq!(until_ms > before_ms, !is_fenced, "fenced: {is_fenced}");
+        }
     }
 }

@@ -20,6 +20,21 @@ mod standing;
 mod takeover;
 mod wire;
 
+#[cfg(test)]
+mod control_tests;
+#[cfg(test)]
+mod fixtures;
+#[cfg(test)]
+mod leftovers_tests;
+#[cfg(test)]
+mod receiver_tests;
+#[cfg(test)]
+mod reconcile_tests;
+#[cfg(test)]
+mod standing_tests;
+#[cfg(test)]
+mod takeover_tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

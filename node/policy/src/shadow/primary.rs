@@ -239,6 +239,12 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_disk_without_a_shadow_is_handed_over() {
+        let failed = PrimaryFacts { spool_has_failed: true, has_copied_messages: true, ..well() };
+        assert_eq!(proposed(&cluster(3), &failed), "2: HandOver");
+    }
+
+    #[test]
     fn a_queue_is_handed_to_an_active_node() {
         let mut state = cluster(4);
         let moving = || PrimaryFacts { hands_over: true, ..well() };

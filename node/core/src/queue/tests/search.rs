@@ -167,6 +167,26 @@ async fn loading_queue_answers_only_for_what_it_has() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn changes_cover_messages_from_a_fast_clock() {
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let lost = TestQueue::start(dirs[0].path(), Vec::new(), outbound(None)).await;
+    let successor = TestQueue::start(dirs[1].path(), Vec::new(), outbound(None)).await;
+    let tomorrow_ms = posthouse_runtime::clock::now_ms() + 86_400_000;
+    lost.spool.pass_id(MessageId::first_at(tomorrow_ms));
+    let id = lost.put("a@corp.example", &["x@x.example"], MESSAGE).await;
+
+    let copies = successor.spool.copies();
+    let store = |part| async move { copies.store_part(part, "n2", Some(1)).await.is_ok() };
+    assert!(lost.spool.copies().read(id, None, store).await.unwrap());
+    wait("the successor has queued it", || successor.queue.len() == 1).await;
+
+    let until_now = QueueFilter { all: true, before: Some(successor.queue.now()), ..QueueFilter::default() };
+    assert_eq!(successor.chosen(&until_now).await, [id]);
+    lost.stop().await;
+    successor.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn long_search_is_answered_in_parts() {
     let dir = tempfile::tempdir().unwrap();
     let test = TestQueue::start(dir.path(), Vec::new(), outbound(None)).await;

@@ -255,6 +255,7 @@ mod tests {
     use MemberRole::{Learner, Voter};
 
     use super::*;
+    use crate::raft::types::StoredMembership;
 
     fn state(members: &[(u64, MemberRole)]) -> ClusterState {
         let facts = ClusterFacts {
@@ -439,5 +440,16 @@ mod tests {
                 assert_eq!(now.nodes().count(), wanted.len(), "seed {seed}");
             }
         }
+    }
+
+    #[test]
+    fn a_leader_that_has_left_changes_nothing() {
+        let leader_of = |voters: &[u64]| RaftMetrics {
+            state: ServerState::Leader,
+            membership_config: Arc::new(StoredMembership::new(None, group(&[voters], voters))),
+            ..RaftMetrics::new_initial(1)
+        };
+        assert!(may_change_group(&leader_of(&[1, 2, 3])));
+        assert!(!may_change_group(&leader_of(&[2, 3, 4])));
     }
 }

@@ -87,6 +87,21 @@ async fn decisions_survive_a_takeover() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_redirected_message_is_due_on_the_successor() {
+    let dirs = dirs();
+    let copied = Copied::start(&dirs).await;
+    let deferral = update(copied.id, vec![outcome(0, RecipientState::Pending)]);
+    copied.change(copied.first.update(deferral)).await.unwrap();
+
+    let redirect = Redirect { to: "192.0.2.9:25".to_owned(), ..Redirect::default() };
+    copied.change(copied.first.redirect(copied.id, NOW, redirect, "admin")).await.unwrap();
+    copied.copy_rest().await;
+
+    let record = copied.taken_over().await.unwrap();
+    assert_eq!(record.recipients[0].next_attempt_ms, NOW);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_message_that_crashes_workers_is_held_by_the_successor() {
     let dirs = dirs();
     let copied = Copied::start(&dirs).await;

@@ -16,6 +16,8 @@ pub(super) mod replication;
 mod send_again;
 pub(super) mod state;
 #[cfg(test)]
+mod takeover_tests;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod wait_tests;

@@ -3,8 +3,8 @@
 
 use posthouse_policy::connector::ShadowPolicy;
 
-use super::tests::{OWNER, copy, copy_until, open_second, send};
-use crate::spool::RecipientState::{Delivered, Failed};
+use super::tests::{OWNER, adopt, copy, copy_until, open_second, send};
+use crate::spool::RecipientState::{Delivered, Failed, Pending};
 use crate::spool::tests::{NOW, new_message, open, outcome, read, update};
 use crate::spool::*;
 
@@ -83,4 +83,20 @@ async fn a_shadow_keeps_a_message_whose_report_is_lost() {
     assert_eq!(pair.second.stats().quarantined, 1);
     assert!(pair.second.quarantine().resolve(id, NOW, true, "admin").await.unwrap());
     assert_eq!(read(&pair.second, id).await.unwrap(), b"scan\r\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failure_that_was_not_stored_is_not_copied() {
+    let Pair { first, second, link, id, dirs } = Pair::new().await;
+    drop(link);
+    first.break_writes();
+    first.update(MessageUpdate { keeps_failed: true, ..failure(id) }).await.unwrap_err();
+
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
+    let pair = Pair { first, second, link, id, dirs };
+    pair.copied(pair.first.copies().send(vec![id], Vec::new())).await;
+    adopt(&pair.second, OWNER, 1).await.unwrap();
+
+    let records = pair.second.records(vec![id]).await.unwrap();
+    assert_eq!(records[0].recipients[0].state, Pending, "no node has the report of the failure");
 }

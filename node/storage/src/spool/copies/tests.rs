@@ -431,7 +431,7 @@ async fn a_message_that_comes_back_keeps_its_content() {
 }
 
 /// Two spools, of which the second has the copy of one small message.
-async fn one_copy(dirs: [&Path; 2]) -> (Spool, Spool, MessageId) {
+pub(super) async fn one_copy(dirs: [&Path; 2]) -> (Spool, Spool, MessageId) {
     let (first, second) = (open(dirs[0]).await.0, open_second(dirs[1]).await);
     let link = first.copies().open_link(1).await.unwrap().unwrap();
     let (id, mut committed) = send(&first, b"scan\r\n", ShadowPolicy::Require).await;

@@ -1,0 +1,34 @@
+//! Tests of the conditions under which a node judges its leftovers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use posthouse_storage::spool::CopyOwner;
+
+use super::fixtures::{cluster, wait_until};
+use super::leftovers;
+
+#[tokio::test]
+async fn no_round_runs_without_a_quorum() {
+    let (_, [node]) = cluster().await;
+    let has_judged = || node.shared.leftovers().asked_under.is_some();
+
+    tokio::time::pause();
+    node.spawn(leftovers::run);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(!has_judged(), "the state may lack the member that delivers a leftover");
+
+    tokio::time::resume();
+    node.shared.deps.raft.confirm_state();
+    wait_until("a round has run", async || has_judged()).await;
+}
+
+#[tokio::test]
+async fn a_disk_that_fails_unasked_counts_its_leftovers() {
+    let (_, [node, other]) = cluster().await;
+    node.copy_new_message(&other, CopyOwner::FOREIGN).await;
+    node.fail_disk().await;
+
+    leftovers::run(Arc::clone(&node.shared)).await;
+    assert_eq!(node.shared.leftovers().unclaimed, 1, "this disk may have the last record of the message");
+}
