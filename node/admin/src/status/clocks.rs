@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use posthouse_core::queue::OtherClocks;
+use posthouse_core::queue::{ClockReading, OtherClocks};
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::Member;
 use posthouse_proto::v1::MemberStatusReply;
-use posthouse_runtime::clock::uptime_ms;
+use posthouse_runtime::clock::{now_ms, uptime_ms};
 use tokio::time::Instant;
 
 use super::risks::Survey;
@@ -23,33 +23,44 @@ const TOLERANCE_MS: i64 = 5_000;
 /// How often the other members are asked for their time, and how often until the first one has answered.
 const INTERVAL: Duration = Duration::from_secs(5);
 const FIRST_INTERVAL: Duration = Duration::from_millis(500);
-/// A node that has had no answer for this long believes its own clock. Otherwise a lone survivor would return no
-/// message.
+/// A member that has not answered for this long does not count. Otherwise a lone survivor would return no message.
 const ANSWER_COUNTS: Duration = Duration::from_secs(600);
 
 /// Tells the queue the time of the other members. Runs until the scope ends.
 pub async fn watch(context: Arc<Context>) {
-    let (began, mut has_answer) = (Instant::now(), false);
-    let mut offsets = BTreeMap::<u64, (Instant, i64)>::new();
+    // For each member its last reading and when that was made, or else when the member was first asked.
+    let mut readings = BTreeMap::<u64, (Instant, Option<ClockReading>)>::new();
     loop {
+        // A node that joins has no members at first, which does not make it the only member.
+        let knows_members = context.view().state.members.values().any(|member| member.value.id == context.node_id);
         let members = others(&context);
+        readings.retain(|id, _| members.iter().any(|member| member.id == *id));
+        for member in &members {
+            readings.entry(member.id).or_insert((Instant::now(), None));
+        }
         let answers = futures_util::future::join_all(members.iter().map(|member| ask(&context, member))).await;
-        for (answer, at_ms) in answers.into_iter().flatten() {
-            has_answer = true;
-            offsets.insert(answer.id, (Instant::now(), answer.clock_ms.saturating_sub_unsigned(at_ms)));
+        for (id, reading) in answers.into_iter().flatten() {
+            readings.insert(id, (Instant::now(), Some(reading)));
         }
-        offsets.retain(|id, (at, _)| at.elapsed() < ANSWER_COUNTS && members.iter().any(|member| member.id == *id));
-        let is_known = has_answer || members.is_empty() || began.elapsed() >= ANSWER_COUNTS;
-        if is_known {
-            context.queue.set_other_clocks(OtherClocks::Known(offsets.values().map(|(_, offset)| *offset).collect()));
-        }
-        tokio::time::sleep(if is_known { INTERVAL } else { FIRST_INTERVAL }).await;
+
+        let counting = readings.values().filter(|(since, _)| since.elapsed() < ANSWER_COUNTS);
+        let clocks = match knows_members {
+            true => OtherClocks(counting.map(|(_, reading)| *reading).collect()),
+            false => OtherClocks::unknown(),
+        };
+        let awaits_first = !clocks.0.is_empty() && clocks.0.iter().all(Option::is_none);
+        context.queue.set_other_clocks(clocks);
+        tokio::time::sleep(if awaits_first { FIRST_INTERVAL } else { INTERVAL }).await;
     }
 }
 
-/// The answer of a member, and the uptime at which it arrived.
-async fn ask(context: &Context, member: &Member) -> Option<(MemberStatusReply, u64)> {
-    Some((member_status(context, member).await?, uptime_ms()))
+/// The id of the member that answers, and its clock.
+async fn ask(context: &Context, member: &Member) -> Option<(u64, ClockReading)> {
+    let answer = member_status(context, member).await?;
+    let uptime_ms = uptime_ms();
+    let other_ms = answer.clock_ms.saturating_sub_unsigned(uptime_ms);
+    let own_ms = now_ms().saturating_sub_unsigned(uptime_ms);
+    Some((answer.id, ClockReading { other_ms, own_ms }))
 }
 
 /// Names the nodes whose clocks differ, and the fronts that cannot use a node for that reason.

@@ -138,8 +138,10 @@ impl QueueHandle {
         free
     }
 
-    /// No message expires while the clocks of the other members contradict this node's.
+    /// No message expires while the clocks of the other members contradict this node's, and no message ages from a time
+    /// that they have passed.
     pub fn set_other_clocks(&self, clocks: OtherClocks) {
+        self.shared.spool.set_earliest_time(clocks.earliest_ms());
         *self.shared.other_clocks.lock().unwrap_or_else(PoisonError::into_inner) = clocks;
     }
 

@@ -32,7 +32,7 @@ pub use operator::listing::{QueueList, QueueSummary, QueuedMessage, ShownMessage
 pub use operator::search::QueueSpan;
 pub use operator::shape::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShapeRow};
 pub use operator::test_route::{RouteTest, TestDepth};
-pub use scheduling::other_clocks::OtherClocks;
+pub use scheduling::other_clocks::{ClockReading, OtherClocks};
 pub use scheduling::schedule::QueueSettings;
 
 /// Stands for the receive connector of test messages. Their session has the id of the message.

@@ -79,7 +79,7 @@ impl QueueShared {
             },
             times: DeliveryTimes::new(),
             flows: Flows::new(),
-            other_clocks: Mutex::new(OtherClocks::Known(Vec::new())),
+            other_clocks: Mutex::default(),
         }
     }
 

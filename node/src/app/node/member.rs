@@ -247,7 +247,7 @@ impl Node {
             dkim_keys: Arc::new(delivery::dkim_keys(data_key.clone())),
         };
         let queue = QueueManager::start(spool.clone(), deps, scope);
-        queue.set_other_clocks(OtherClocks::Unknown);
+        queue.set_other_clocks(OtherClocks::unknown());
         shadow::describe_metrics();
         let shadows = ShadowDeps {
             raft: raft.clone(),

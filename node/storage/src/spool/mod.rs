@@ -13,6 +13,7 @@
 
 mod arrivals;
 mod clients;
+mod cluster_clock;
 mod copies;
 mod db;
 mod dry_run;

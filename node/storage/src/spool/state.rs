@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use super::arrivals::Arrivals;
+use super::cluster_clock::ClusterClock;
 use super::copies::state::CopyState;
 use super::db::recent_cache::SharedRecentCache;
 use super::recovery::quarantine::QuarantineLock;
@@ -17,6 +18,7 @@ use crate::sums::Sums;
 pub(super) struct SpoolState {
     pub(super) arrivals: Arc<Arrivals>,
     pub(super) copies: Arc<CopyState>,
+    pub(super) clock: ClusterClock,
     pub(super) retention: Retention,
     pub(super) quarantine: QuarantineLock,
     pub(super) recent: SharedRecentCache,
@@ -35,6 +37,7 @@ impl SpoolState {
         Self {
             copies: Arc::new(CopyState::new(epoch, had_copies, Arc::clone(&arrivals))),
             arrivals,
+            clock: ClusterClock::default(),
             retention: Retention::default(),
             quarantine: QuarantineLock::default(),
             recent: SharedRecentCache::default(),

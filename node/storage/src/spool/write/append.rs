@@ -216,11 +216,12 @@ impl Append {
     /// # Cancel safety
     /// A commit that is cancelled after it was sent to the committer still happens: the message is delivered
     /// although the client received no reply.
-    pub async fn commit(mut self, message: NewMessage) -> Result<(), SpoolError> {
+    pub async fn commit(mut self, mut message: NewMessage) -> Result<(), SpoolError> {
         if let Some(reason) = self.store.failing() {
             return Err(SpoolError::Failing(reason));
         }
         let Some(mut sum) = self.sum.take() else { return Err(SpoolError::Closed) };
+        message.received_at_ms = self.state.clock.start_of_age(message.received_at_ms);
         let tls = ClientTls::of(message.tls.as_deref());
         if message.envelope.recipients.is_empty() {
             let digest = sum.finish_with(&self.buffer, 0);

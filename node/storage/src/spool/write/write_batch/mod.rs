@@ -417,7 +417,7 @@ impl<'a> BatchBuilder<'a> {
         let status = TrackingStatus::of(record);
         let finishes = record.is_finished() && record.kept_since_ms.is_none();
         if finishes && record.recipients.iter().any(|one| one.is_kept) {
-            record.kept_since_ms = Some(at_ms);
+            record.kept_since_ms = Some(self.state.clock.start_of_age(at_ms).max(record.received_at_ms));
         }
         let (queued, is_copied) = self.queue_reports(record, reports, &changed, at_ms, &mut events)?;
         if record.has_ended() && queued.is_empty() {
@@ -457,6 +457,7 @@ impl<'a> BatchBuilder<'a> {
             let digest = BodyHasher::new().finish_with(&report.bytes, 1);
             let mut message =
                 MessageRecord::new(id, (self.store.node_id, self.state.copies.epoch()), report.message, digest);
+            message.received_at_ms = self.state.clock.start_of_age(message.received_at_ms).max(record.received_at_ms);
             let about = report.about.iter().filter_map(|index| record.recipients.get(*index));
             let mut failed = about.filter(|one| one.state == RecipientState::Failed).peekable();
             message.parent = failed.peek().map(|_| Parent::ReportOf(record.id));

@@ -101,7 +101,7 @@ impl BatchBuilder<'_> {
         }
         if record.has_ended() {
             // It had failed before it was damaged.
-            record.kept_since_ms = Some(at_ms);
+            record.kept_since_ms = Some(self.state.clock.start_of_age(at_ms));
         }
         let event = self.event(at_ms, TrackingEventKind::Released, by);
         let record = self.queue(record, "the quarantine", event)?;
