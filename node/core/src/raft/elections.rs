@@ -67,7 +67,7 @@ impl RaftHandle {
         }
         // This waits while openraft waits for the disk, so a member whose disk hangs calls no election.
         let raft = &self.inner.raft;
-        let role = raft.with_raft_state(|state| state.server_state).await?;
+        let (role, former_vote) = raft.with_raft_state(|state| (state.server_state, *state.vote_ref())).await?;
         let may_lead = matches!(role, ServerState::Follower | ServerState::Candidate);
         if !may_lead || !self.may_vote_for(self.last_log()) || self.is_removed() || !self.is_election_due() {
             return Ok(());
@@ -75,7 +75,9 @@ impl RaftHandle {
 
         self.election_timer().is_candidate = true;
         let has_won = self.hold_pre_vote().await;
-        if !has_won || !self.is_election_due() {
+        // The timer starts again only when a vote for another member is synced. An election now would depose that member.
+        let has_voted = raft.with_raft_state(|state| *state.vote_ref()).await? != former_vote;
+        if !has_won || has_voted || !self.is_election_due() {
             return Ok(());
         }
 
