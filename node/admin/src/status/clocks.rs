@@ -36,7 +36,7 @@ pub async fn watch(context: Arc<Context>) {
         let members = others(&context);
         readings.retain(|id, _| members.iter().any(|member| member.id == *id));
         for member in &members {
-            readings.entry(member.id).or_insert((Instant::now(), None));
+            readings.entry(member.id).or_insert_with(|| (Instant::now(), None));
         }
         let answers = futures_util::future::join_all(members.iter().map(|member| ask(&context, member))).await;
         for (id, reading) in answers.into_iter().flatten() {
