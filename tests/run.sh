@@ -243,7 +243,7 @@ extended() {
 
     step "tests"
     # Many tests wait, or run alone, and no busy processor disturbs the simulation.
-    in_background with_lints tests/simulation/run.sh --unoptimised --count 80 >"$work/stories.log" 2>&1
+    in_background with_lints tests/simulation/run.sh --unoptimised --stories >"$work/stories.log" 2>&1
     run_tests_without 'full|by hand|unknown' "$long_tests_at_once" --ignored
 
     step "the README's first command"

@@ -8,11 +8,13 @@ use posthouse_proto::v1;
 use posthouse_simulated_machine::drive::Health;
 use posthouse_simulated_machine::true_ms;
 
+use crate::checks::claims::{Check, Scope, fail};
 use crate::checks::places::Record;
 use crate::checks::reach::{self, Effect};
-use crate::checks::{self, Message, orders, signals, verdict};
+use crate::checks::{self, Message, ndrs, orders, signals, verdict};
+use crate::faults::model;
 use crate::host::Host;
-use crate::journal::{self, fail};
+use crate::journal;
 use crate::outside::administrator::{self, admin};
 use crate::outside::care::Care;
 use crate::outside::next_hop;
@@ -22,7 +24,7 @@ const PROGRESS_MS: u64 = 60_000;
 const CLEAN_MS: u64 = 120_000;
 
 /// The check that has not come true, the message, and what is wrong.
-type Finding = (&'static str, Option<usize>, String);
+type Finding = (Check, Option<usize>, String);
 
 struct Calm {
     world: &'static World,
@@ -45,20 +47,26 @@ pub(crate) async fn run(world: &'static World, care: Care) {
         calm.end_absence(host).await;
     }
     calm.wait_for(CLEAN_MS, |status| calm.clean(status)).await;
+    calm.wait_for(progress_ms, |_| missing_ndr()).await;
     // Time for mail that must not arrive.
     sleep(3_000).await;
     calm.care.act("all messages are released, and failed ones are sent again");
     orders::all_are_released();
     calm.wait_for(progress_ms, |status| calm.progress(status, true)).await;
     let status = calm.wait_for(CLEAN_MS, |status| calm.clean(status).or_else(|| calm.leftover(status))).await;
-    if let Some(number) = signals::untold_loss(&status, u64::MAX) {
-        fail("told", Some(number), "is lost with two disks, and no status has said so");
+    if let Some(number) = signals::untold_loss(u64::MAX) {
+        fail(Check::Told, Some(number), "is lost with two disks, and no status has said so");
     }
-    calm.wait_for(CLEAN_MS, |status| Some(("quiet", None, verdict::false_alarm(world, status)?))).await;
+    calm.wait_for(CLEAN_MS, |status| Some((Check::Quiet, None, verdict::false_alarm(world, status)?))).await;
     // The check *healthy* may have sent a message for that status. No answer can have a message that is
     // accepted after its question.
     sleep(3_000).await;
     checks::records::after_calm(world, &status).await;
+}
+
+fn missing_ndr() -> Option<Finding> {
+    let (number, recipient) = ndrs::missing()?;
+    Some((Check::Ndr, Some(number), format!("has failed for {recipient}, and its sender gets no NDR")))
 }
 
 impl Calm {
@@ -73,6 +81,7 @@ impl Calm {
                 if true_ms() > self.care.acted_ms.get() + time_max_ms {
                     journal::note(format!("status: {:?} {:?}", status.warnings, status.takeovers));
                     fail(name, message, &what);
+                    return status;
                 }
             }
             sleep(3_000).await;
@@ -86,7 +95,12 @@ impl Calm {
         let mut must_join = false;
         if (world.plan.seed.is_multiple_of(3) || world.plan.has_secret && world.plan.is_story_alone)
             && let Ok(member) = administrator::member(world).await
+            && model::may_lose_machine(world, host)
         {
+            // The forced removal of a running node is outside the model.
+            if world.plan.scope == Scope::Model {
+                host.cut_power(false);
+            }
             reach::ends_when_healed(reach::begins(host.number, Effect::Forgets), slice::from_ref(host));
             let request = v1::RemoveNodeRequest { node: host.name.clone(), force: true, ..Default::default() };
             let is_removed = admin!(world, member, RemoveNode, request).is_ok();
@@ -96,7 +110,7 @@ impl Calm {
         self.care.mend(host);
         // The check *heals*.
         if must_join && administrator::join(world, host).await.is_err() && host.is_running() {
-            fail("heals", None, &format!("{} was removed while its Raft had stopped, and stays out", host.name));
+            fail(Check::Heals, None, &format!("{} was removed while its Raft had stopped, and stays out", host.name));
         }
     }
 
@@ -129,6 +143,14 @@ impl Calm {
         self.has_absent(status) && (status.voters < 3 || status.warnings.iter().any(waits))
     }
 
+    /// virtual-machines.md: a message whose only copy returns with an old disk waits for a release, which is outside the
+    /// model.
+    fn stays_in_quarantine(&self, message: &Message) -> bool {
+        self.world.plan.scope == Scope::Model
+            && !message.has_had_two()
+            && message.records.values().any(|record| record.is_parked)
+    }
+
     fn progress(&self, status: &v1::ClusterStatusReply, with_held: bool) -> Option<Finding> {
         checks::messages().iter().find_map(|message| {
             // A failed disk gives what it can read.
@@ -148,6 +170,7 @@ impl Calm {
                 });
             let records: Vec<_> = self.records(message).chain(readable).collect();
             let is_held = !with_held && message.records.values().any(|record| record.is_held || record.is_parked);
+            let is_held = is_held || self.stays_in_quarantine(message);
             let is_due = |to: &&str| {
                 let places = || records.iter().filter(|(_, record)| record.is_place_for(to));
                 let goes_to = |record: &Record| next_hop::takes(if record.is_report { &record.reports_to } else { to });
@@ -159,7 +182,7 @@ impl Calm {
             };
             let owed = message.owed().into_iter().find(is_due).filter(|_| !is_held)?;
             Some((
-                "progress",
+                Check::Progress,
                 Some(message.number),
                 format!("has a place, and is neither delivered nor reported for {owed}"),
             ))
@@ -170,10 +193,10 @@ impl Calm {
         let has_absent = self.has_absent(status);
         let is_named = |name: &str| status.mail_risks.iter().any(|risk| risk.kind == "disk" && risk.node == name);
         if let Some(member) = status.members.iter().find(|one| one.raft_has_stopped && !is_named(&one.name)) {
-            return Some(("truth", None, format!("status does not name the disk of {}", member.name)));
+            return Some((Check::Truth, None, format!("status does not name the disk of {}", member.name)));
         }
         if let Some(takeover) = status.takeovers.first().filter(|_| !has_absent) {
-            return Some(("clean", None, format!("the takeover of {} does not end", takeover.node)));
+            return Some((Check::Clean, None, format!("the takeover of {} does not end", takeover.node)));
         }
         checks::messages().iter().find_map(|message| {
             let owed = message.owed();
@@ -192,7 +215,7 @@ impl Calm {
                 let records: Vec<_> = self.records(message).filter(|(_, record)| record.id == id).collect();
                 self.flaw(status, message, &records).map(|flaw| format!("{id} {flaw}"))
             })?;
-            Some(("clean", Some(message.number), what))
+            Some((Check::Clean, Some(message.number), what))
         })
     }
 
@@ -240,11 +263,12 @@ impl Calm {
             let is_reported = !self.world.plan.is_story_alone
                 || message.records.values().any(|record| record.is_report && record.is_quarantined)
                 || message.untold().iter().all(|to| !to.ends_with(next_hop::LATER));
-            let is_beyond_repair = |host: usize, record: &Record| {
-                record.is_quarantined && record.place_for.is_empty() && is_named(host) && is_reported
+            let may_stay = |host: usize, record: &Record| {
+                let is_beyond_repair = record.place_for.is_empty() && is_reported;
+                record.is_quarantined && is_named(host) && (is_beyond_repair || self.stays_in_quarantine(message))
             };
-            let (host, record) = self.records(message).find(|(host, record)| !is_beyond_repair(*host, record))?;
-            Some(("clean", Some(message.number), format!("is left on {}: {record}", self.world.hosts[host].name)))
+            let (host, record) = self.records(message).find(|(host, record)| !may_stay(*host, record))?;
+            Some((Check::Clean, Some(message.number), format!("is left on {}: {record}", self.world.hosts[host].name)))
         })
     }
 }

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use tokio::sync::oneshot;
 
 use crate::checks::{places, rights};
-use crate::faults::Kind;
+use crate::faults::kinds::Kind;
 use crate::journal;
 use crate::outside::{Connector, DEFAULT_PORT};
 use crate::plan::Plan;

@@ -8,7 +8,7 @@ use tracing::field::Field;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::checks::reach::{self, Effect};
+use crate::checks::claims::{self, Scope};
 use crate::run::Summary;
 use crate::{checks, host};
 
@@ -32,11 +32,11 @@ pub(crate) fn start(verbose: u8) {
     tracing::subscriber::set_global_default(Logs { has_details: verbose > 2 }).expect("it is the first");
     std::panic::set_hook(Box::new(|panic| {
         let is_of_raft = panic.location().is_some_and(|place| place.file().contains("openraft"));
-        if is_of_raft && reach::any_since(true_ms().saturating_sub(reach::SETTLED_MS), &[Effect::TurnsBack]) {
-            excuse("openraft fails an assertion on a node that has forgotten its votes; the run ends");
-            finish(None);
+        // Raft assumes that no node forgets its votes.
+        if is_of_raft && claims::scope() == Scope::Hostile {
+            end_early("openraft fails an assertion");
         }
-        finish(Some(format!("truth: {panic}").replace('\n', " ")))
+        finish(Some(format!("panic: {panic}").replace('\n', " ")))
     }));
 }
 
@@ -62,11 +62,6 @@ pub(crate) fn count(name: impl Into<String>, more: u64) {
     JOURNAL.with_borrow_mut(|journal| *journal.summary.counts.entry(name.into()).or_default() += more);
 }
 
-/// Counts that a check has let something pass for a documented cause.
-pub(crate) fn excuse(cause: &str) {
-    count(format!("excuse: {cause}"), 1);
-}
-
 /// Adds a write to the digest.
 pub(crate) fn trace(kind: &str, what: &[u8]) {
     let ip = Machine::running().ip();
@@ -80,7 +75,7 @@ pub(crate) fn trace(kind: &str, what: &[u8]) {
 }
 
 /// Ends the run with the story of a message on all disks.
-pub(crate) fn fail(check: &str, message: Option<usize>, what: &str) -> ! {
+pub(crate) fn end_with_failure(check: &str, message: Option<usize>, what: &str) -> ! {
     let names = message.map(checks::names_of).unwrap_or_default();
     let began_ms = message.map_or_else(|| true_ms().saturating_sub(TOLD_MS), |number| checks::message(number).began_ms);
     JOURNAL.with_borrow(|journal| {
@@ -93,6 +88,12 @@ pub(crate) fn fail(check: &str, message: Option<usize>, what: &str) -> ! {
     let about = names.first().map(|name| format!("{name} ")).unwrap_or_default();
     println!("{:>4}.{:03} FAILED {check}: {about}{what}", true_ms() / 1000, true_ms() % 1000);
     finish(Some(format!("{check}: {about}{what}")))
+}
+
+/// Ends a run outside the model that cannot go on.
+pub(crate) fn end_early(cause: &str) -> ! {
+    count(format!("runs that end early: {cause}"), 1);
+    finish(None)
 }
 
 pub(crate) fn finish(failure: Option<String>) -> ! {

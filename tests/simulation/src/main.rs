@@ -7,6 +7,7 @@ mod checks;
 mod crypto;
 mod faults;
 mod host;
+mod hostile;
 mod journal;
 mod outside;
 mod plan;
@@ -18,6 +19,9 @@ use std::ops::RangeInclusive;
 use std::process::ExitCode;
 
 use clap::Parser;
+use clap::builder::PossibleValuesParser;
+
+use crate::faults::stories;
 
 /// Set in the process of one seed. `determinism.c` reads it.
 const SEED_VARIABLE: &str = "POSTHOUSE_SIMULATION_SEED";
@@ -44,12 +48,22 @@ struct Arguments {
     /// Leave out these faults of the seed's plan, by their numbers, such as 3,7-20
     #[arg(long, value_delimiter = ',', value_name = "NUMBERS", value_parser = numbers)]
     without: Vec<RangeInclusive<usize>>,
-    /// Tell no story: all faults come by chance
-    #[arg(long)]
+    /// Tell each story alone, once for each seed
+    #[arg(long, group = "kind")]
+    stories: bool,
+    /// Tell this story alone
+    #[arg(long, group = "kind", value_name = "NAME", value_parser = story_names(), hide_possible_values = true)]
+    story: Option<String>,
+    /// Run only long runs inside the fault model, without a story
+    #[arg(long, group = "kind")]
     no_stories: bool,
     /// Print the faults and the logs of all nodes; twice: also each write to a disk or socket; three times: debug logs
     #[arg(long, short, action = clap::ArgAction::Count)]
     verbose: u8,
+}
+
+fn story_names() -> PossibleValuesParser {
+    PossibleValuesParser::new(stories::all().map(|story| story.name))
 }
 
 fn numbers(text: &str) -> Result<RangeInclusive<usize>, std::num::ParseIntError> {

@@ -3,22 +3,28 @@
 use std::fmt;
 
 use posthouse_simulated_machine::random::Random;
+use xxhash_rust::xxh3::xxh3_64;
 
-use crate::faults::stories::{STORIES, Story};
-use crate::faults::{Aim, FOR_GOOD, Fault, Kind, Target};
+use crate::Arguments;
+use crate::checks::claims::Scope;
+use crate::faults::kinds::{Class, Kind};
+use crate::faults::stories::{self, Story};
+use crate::faults::{Aim, FOR_GOOD, Fault, Target};
 use crate::outside::Connector;
 
 /// How long a story is told alone, at least.
 pub(crate) const STORY_MS: u64 = 60_000;
-/// How often the first seeds tell each story. Its outcome depends on the times and messages of the seed.
-const STORY_ROUNDS: usize = 4;
+/// Inside the model each restore stops all other faults for a while.
+const RESTORES_MAX: usize = 3;
 
 /// Faults that may last through the calm.
 const LASTING: [Kind; 6] =
     [Kind::Crash, Kind::PowerCut, Kind::Isolate, Kind::DiskFails, Kind::DiskDies, Kind::DiskHangs];
 
 pub(crate) struct Plan {
+    /// What the random numbers begin with.
     pub(crate) seed: u64,
+    pub(crate) scope: Scope,
     pub(crate) story: Option<&'static str>,
     pub(crate) nodes: usize,
     pub(crate) snapshot_count: u64,
@@ -29,7 +35,7 @@ pub(crate) struct Plan {
     pub(crate) goes_idle: bool,
     /// Whether chance has added no fault to the story.
     pub(crate) is_story_alone: bool,
-    /// Whether failed messages are kept. Otherwise their reports stand for them.
+    /// Whether failed messages are kept. Otherwise their NDRs stand for them.
     pub(crate) keeps_failed: bool,
     /// Whether the nodes have `[join]`, and form their cluster by themselves.
     pub(crate) has_secret: bool,
@@ -41,24 +47,60 @@ pub(crate) struct Plan {
     pub(crate) chain: Vec<Fault>,
 }
 
+/// The story of a run, and whether chance adds faults.
+#[derive(Clone, Copy)]
+enum Run {
+    Alone(&'static Story),
+    /// Inside the model, and with this story at its beginning.
+    Long(Option<&'static Story>),
+    Hostile(Option<&'static Story>),
+}
+
+impl Run {
+    /// Three of four seeds stay inside the model.
+    fn of(arguments: &Arguments) -> Self {
+        if let Some(story) = stories::all().find(|story| arguments.story.as_deref() == Some(story.name)) {
+            return Self::Alone(story);
+        }
+        let turn = usize::try_from(arguments.seed / 4).unwrap_or(0);
+        let inside = &stories::INSIDE[turn % stories::INSIDE.len()];
+        let outside = &stories::OUTSIDE[turn / 3 % stories::OUTSIDE.len()];
+        match (arguments.seed % 4, turn % 3) {
+            _ if arguments.no_stories => Self::Long(None),
+            (0, _) => Self::Alone(inside),
+            (1, _) => Self::Long(Some(inside)),
+            (2, _) => Self::Long(None),
+            (_, 0) => Self::Alone(outside),
+            (_, 1) => Self::Hostile(Some(outside)),
+            _ => Self::Hostile(None),
+        }
+    }
+}
+
 impl Plan {
-    /// The first seeds tell each story alone, several times. Of four later seeds, one tells a story alone, because some
-    /// checks need that, and one begins with a story.
-    pub(crate) fn new(seed: u64, has_stories: bool) -> Self {
+    pub(crate) fn new(arguments: &Arguments) -> Self {
         use Connector::{Off, Prefer, Require};
-        let (mut random, index) = (Random::new(seed), usize::try_from(seed).unwrap_or(0));
-        let is_early = index < STORY_ROUNDS * STORIES.len();
-        let told = has_stories.then(|| &STORIES[if is_early { index } else { index / 4 } % STORIES.len()]);
-        let alone = told.filter(|_| is_early || index % 4 == 0);
-        let story = told.filter(|_| is_early || index % 2 == 0);
+        let run = Run::of(arguments);
+        let (story, scope) = match run {
+            Run::Alone(story) => (Some(story), story.scope),
+            Run::Long(story) => (story, Scope::Model),
+            Run::Hostile(story) => (story, Scope::Hostile),
+        };
+        let alone = story.filter(|_| matches!(run, Run::Alone(_)));
+        // By its name, so that a new story changes no other story.
+        let seed = arguments.seed ^ story.map_or(0, |story| xxh3_64(story.name.as_bytes()));
+        let mut random = Random::new(seed);
         let nodes = random.pick(story.map_or(&[1, 2, 3, 3, 3, 3, 3, 4, 5], |story| story.nodes));
         let has_secret = story.is_some_and(|story| story.has_secret) || alone.is_none() && random.one_in(2);
-        let keeps_failed = story.is_some_and(|story| story.keeps_failed) || alone.is_none() && random.one_in(2);
+        let drops_failed = story.map_or_else(|| random.one_in(5), |story| story.drops_failed);
+        let keeps_failed = !drops_failed;
         let mut opening = story.map(|story| steps(story, &mut random, nodes)).unwrap_or_default();
         let mut chain = Vec::new();
         if alone.is_none() {
+            let fits =
+                |kind: &Kind| kind.fits(nodes, keeps_failed) && (scope == Scope::Hostile || kind.fits_model(nodes));
+            let possible: Vec<Kind> = Kind::ALL.iter().copied().filter(fits).collect();
             // A few kinds meet each other more often than all would.
-            let possible: Vec<Kind> = Kind::ALL.iter().copied().filter(|kind| kind.fits(nodes, keeps_failed)).collect();
             let kinds: Vec<Kind> = (0..random.within(4..=12)).map(|_| random.pick(&possible)).collect();
             opening.iter_mut().for_each(|fault| fault.lasts_ms = fault.lasts_ms.min(STORY_MS));
             for _ in 0..story.map_or(0, |_| random.pick(&[0, 1, 1, 2, 3])) {
@@ -66,8 +108,10 @@ impl Plan {
                 opening.push(Fault { wait_ms: random.within(3_000..=STORY_MS - 15_000), ..fault });
             }
             chain.extend((0..random.pick(&[60, 200, 300, 400])).map(|_| random_fault(&mut random, &kinds, nodes)));
-            let mut bounds = 0..1;
-            chain.retain(|fault| fault.kind != Kind::SmallBound || bounds.next().is_some());
+            limit(&mut chain, 1, |kind| kind == Kind::SmallBound);
+            if scope == Scope::Model {
+                limit(&mut chain, RESTORES_MAX, |kind| kind.class() == Class::OldData);
+            }
             if nodes >= 3 && random.one_in(2) {
                 chain.push(Fault { lasts_ms: FOR_GOOD, ..random_fault(&mut random, &LASTING, nodes) });
             }
@@ -77,6 +121,7 @@ impl Plan {
             [&[Prefer], &[Require], &[Prefer, Require], &[Prefer, Off], &[Prefer, Require, Off]];
         Self {
             seed,
+            scope,
             story: story.map(|story| story.name),
             nodes,
             snapshot_count: random.pick(&[10, 5_000]),
@@ -92,10 +137,22 @@ impl Plan {
         }
     }
 
+    /// Whether each fault must fit into the budget of the model. A story that is told alone knows its faults.
+    pub(crate) fn has_budget(&self) -> bool {
+        self.scope == Scope::Model && !self.is_story_alone
+    }
+
     /// How many faults of a kind it has.
     pub(crate) fn count(&self, kind: Kind) -> usize {
         self.opening.iter().chain(&self.chain).filter(|fault| fault.kind == kind).count()
     }
+}
+
+/// Leaves at most so many faults of some kinds, spread over the chain.
+fn limit(chain: &mut Vec<Fault>, faults_max: usize, is_meant: impl Fn(Kind) -> bool) {
+    let every = chain.iter().filter(|fault| is_meant(fault.kind)).count().div_ceil(faults_max).max(1);
+    let mut keeps = (0..every).cycle().map(|place| place == 0);
+    chain.retain(|fault| !is_meant(fault.kind) || keeps.next() == Some(true));
 }
 
 fn steps(story: &Story, random: &mut Random, nodes: usize) -> Vec<Fault> {
@@ -123,10 +180,10 @@ fn random_fault(random: &mut Random, kinds: &[Kind], nodes: usize) -> Fault {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, nodes, connectors, retry_secs, .. } = self;
+        let Self { scope, nodes, connectors, retry_secs, .. } = self;
         let story = self.story.unwrap_or("none");
-        let failed = if self.keeps_failed { "kept" } else { "reported" };
-        write!(f, "seed {seed}: {nodes} nodes, connectors {connectors:?}, retries after {retry_secs} s, ")?;
+        let failed = if self.keeps_failed { "kept" } else { "not kept" };
+        write!(f, "{scope:?}: {nodes} nodes, connectors {connectors:?}, retries after {retry_secs} s, ")?;
         f.write_str(if self.has_secret { "[join], " } else { "" })?;
         write!(f, "failed messages are {failed}, story: {story}")
     }

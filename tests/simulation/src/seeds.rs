@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use posthouse_simulated_machine::lock;
 
-use crate::faults::STRUCK;
+use crate::faults::{STRUCK, stories};
 use crate::outside::administrator::{SAMPLES, SAMPLES_WITH_QUORUM};
 use crate::plan::Plan;
 use crate::run::Summary;
@@ -40,11 +40,11 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
             let is_late = arguments.minutes.is_some_and(|minutes| began.elapsed().as_secs() >= minutes * 60);
-            if number >= arguments.count || is_late || stops.load(Ordering::Relaxed) {
+            let Some(arguments) = nth_run(arguments, number) else { return };
+            if is_late || stops.load(Ordering::Relaxed) {
                 return;
             }
-            let arguments = Arguments { seed: arguments.seed + number, ..arguments.clone() };
-            let Outcome { text, summary } = run_and_repeat(&arguments);
+            let Outcome { text, summary } = run_and_repeat(&arguments, number % TWICE_EVERY == 1);
             for (name, count) in summary.counts.into_iter().chain([("seeds".to_owned(), 1)]) {
                 *lock(&totals).entry(name).or_default() += count;
             }
@@ -53,7 +53,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
                 continue;
             };
             *lock(&totals).entry("seeds that failed".to_owned()).or_default() += 1;
-            println!("FAILED seed {}: {failure}", arguments.seed);
+            println!("FAILED {failure}\n       {}", command(&arguments));
             if !arguments.keep_going && !stops.swap(true, Ordering::Relaxed) {
                 report(arguments, text, &failure);
             }
@@ -75,6 +75,18 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     ExitCode::from(u8::from(totals.contains_key("seeds that failed")))
 }
 
+/// The arguments of the run with this number, counted from 0. `None` after the last run.
+fn nth_run(arguments: &Arguments, number: u64) -> Option<Arguments> {
+    let runs_of_a_seed = if arguments.stories { stories::all().count() as u64 } else { 1 };
+    let further_seeds = Some(number / runs_of_a_seed).filter(|seeds| *seeds < arguments.count)?;
+    let mut run = Arguments { seed: arguments.seed.checked_add(further_seeds)?, ..arguments.clone() };
+    if arguments.stories {
+        let story = stories::all().nth(usize::try_from(number % runs_of_a_seed).ok()?)?;
+        run.story = Some(story.name.to_owned());
+    }
+    Some(run)
+}
+
 /// The processor time of the children of this process that have ended.
 fn processor_ms() -> Option<u64> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
@@ -89,14 +101,14 @@ fn waited_for_processor(pid: u32) -> Option<Duration> {
     times.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
 }
 
-fn run_and_repeat(arguments: &Arguments) -> Outcome {
+fn run_and_repeat(arguments: &Arguments, repeats: bool) -> Outcome {
     let mut outcome = run_process(arguments);
-    let is_checked = arguments.seed % TWICE_EVERY == 1 && outcome.summary.failure.is_none();
+    let is_checked = repeats && outcome.summary.failure.is_none();
     if is_checked && run_process(arguments).summary.digest != outcome.summary.digest {
         let traced = Arguments { verbose: 2, ..arguments.clone() };
         let [first, second] = [(); 2].map(|()| run_process(&traced).text);
         let different = first.lines().zip(second.lines()).find(|(first, second)| first != second);
-        outcome.summary.failure = Some(format!("same: two runs differ, first in {different:?}"));
+        outcome.summary.failure = Some(format!("repeats: two runs differ, first in {different:?}"));
     }
     outcome.summary.counts.insert("seeds run twice".to_owned(), u64::from(is_checked));
     outcome
@@ -105,7 +117,7 @@ fn run_and_repeat(arguments: &Arguments) -> Outcome {
 /// Prints a failure with as few faults as still fail the same check. Leaves out halves first, and single faults last.
 fn report(mut arguments: Arguments, mut text: String, failure: &str) {
     let check = |failure: &str| failure.split(':').next().map(str::to_owned);
-    let plan = Plan::new(arguments.seed, !arguments.no_stories);
+    let plan = Plan::new(&arguments);
     let all = plan.opening.len() + plan.chain.len();
     let mut runs = if arguments.without.is_empty() && arguments.verbose == 0 { 0..SHRINK_RUNS_MAX } else { 0..0 };
     let (mut kept, mut size): (Vec<usize>, _) = ((0..all).collect(), all.next_power_of_two());
@@ -123,7 +135,14 @@ fn report(mut arguments: Arguments, mut text: String, failure: &str) {
         }
         size /= 2;
     }
-    println!("{text}\nTo repeat it with all logs: tests/simulation/run.sh {} -v\n", words(&arguments).join(" "));
+    println!("{text}\nTo repeat it with all logs: {} -v\n", command(&arguments));
+}
+
+/// The command for one run. No name of a story has a double quote.
+fn command(arguments: &Arguments) -> String {
+    let quoted = |word: String| if word.contains(' ') { format!("\"{word}\"") } else { word };
+    let words: Vec<String> = words(arguments).into_iter().map(quoted).collect();
+    format!("tests/simulation/run.sh {}", words.join(" "))
 }
 
 fn words(arguments: &Arguments) -> Vec<String> {
@@ -131,7 +150,8 @@ fn words(arguments: &Arguments) -> Vec<String> {
         arguments.without.iter().map(|range| format!("{}-{}", range.start(), range.end())).collect();
     let without = (!ranges.is_empty()).then(|| format!("--without={}", ranges.join(",")));
     let no_stories = arguments.no_stories.then(|| "--no-stories".to_owned());
-    [format!("--seed={}", arguments.seed)].into_iter().chain(no_stories).chain(without).collect()
+    let story = arguments.story.as_ref().map(|name| format!("--story={name}"));
+    [format!("--seed={}", arguments.seed)].into_iter().chain(story).chain(no_stories).chain(without).collect()
 }
 
 fn run_process(arguments: &Arguments) -> Outcome {
@@ -140,7 +160,7 @@ fn run_process(arguments: &Arguments) -> Outcome {
     match serde_json::from_str(last) {
         Ok(summary) => Outcome { text: before.to_owned(), summary },
         Err(_) => {
-            let failure = Some(format!("truth: the process ended without a result: {}", last.trim()));
+            let failure = Some(format!("panic: the process ended without a result: {}", last.trim()));
             Outcome { text, summary: Summary { failure, ..Summary::default() } }
         }
     }

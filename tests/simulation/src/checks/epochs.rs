@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::path::Path;
 
 use posthouse_runtime::tick::TICK;
@@ -9,8 +10,8 @@ use posthouse_simulated_database::stored;
 use posthouse_simulated_machine::{lock, true_ms};
 use serde_json::Value;
 
+use super::claims::{Check, fail};
 use crate::host;
-use crate::journal::fail;
 
 /// A node decides once in a tick. Sessions that end during a drain lead to a few takeovers in a row, and not to so many.
 const EPOCHS_MAX: usize = 16;
@@ -29,22 +30,38 @@ pub(super) fn has_begun_since(host: usize, since_ms: u64) -> bool {
     last.is_some_and(|tick| tick * TICK.as_millis() > u128::from(since_ms))
 }
 
-/// The epoch of a node in the state that a machine has applied.
-pub(super) fn known_to(host: usize, node_id: u64) -> Option<u64> {
-    let raft = stored::find(&Path::new(&host::name(host)).join("raft/db"))?;
+/// The objects in the state that a machine has applied, of which the keys begin with `prefix`.
+fn objects(host: usize, prefix: &[u8]) -> Vec<Value> {
+    let Some(raft) = stored::find(&Path::new(&host::name(host)).join("raft/db")) else { return Vec::new() };
     let state = lock(&raft).live.family("state");
-    let stored = state.iter().filter(|(key, _)| key.starts_with(&SHADOW_ASSIGNMENT));
-    let mut assignments = stored.filter_map(|(_, value)| serde_json::from_slice::<Value>(value.bytes.get(1..)?).ok());
-    assignments.find(|found| found["value"]["primary"] == node_id)?["value"]["epoch"].as_u64()
+    let stored = state.iter().filter(|(key, _)| key.starts_with(prefix));
+    let objects = stored.filter_map(|(_, value)| serde_json::from_slice::<Value>(value.bytes.get(1..)?).ok());
+    objects.filter_map(|mut object| object.get_mut("value").map(Value::take)).collect()
 }
 
-/// The ids of the members in the state that a machine has applied.
+fn assignment(host: usize, node_id: u64) -> Option<Value> {
+    objects(host, &SHADOW_ASSIGNMENT).into_iter().find(|assignment| assignment["primary"] == node_id)
+}
+
+fn members(host: usize) -> impl Iterator<Item = Value> {
+    objects(host, &[]).into_iter().filter(|object| object["rpc_address"].is_string())
+}
+
+/// The epoch of a node in the state that a machine has applied.
+pub(super) fn known_to(host: usize, node_id: u64) -> Option<u64> {
+    assignment(host, node_id)?["epoch"].as_u64()
+}
+
+/// The machine that is the shadow of a node in that state.
+pub(super) fn shadow_known_to(host: usize, node_id: u64) -> Option<usize> {
+    let shadow_id = assignment(host, node_id)?["shadow"].as_u64()?;
+    let shadow = members(host).find(|member| member["id"] == shadow_id)?;
+    host::number_of(shadow["rpc_address"].as_str()?.parse::<SocketAddr>().ok()?.ip())
+}
+
+/// The ids of the members in that state.
 pub(super) fn members_known_to(host: usize) -> BTreeSet<u64> {
-    let Some(raft) = stored::find(&Path::new(&host::name(host)).join("raft/db")) else { return BTreeSet::new() };
-    let state = lock(&raft).live.family("state");
-    let objects = state.values().filter_map(|value| serde_json::from_slice::<Value>(value.bytes.get(1..)?).ok());
-    let members = objects.filter(|object| object["value"]["rpc_address"].is_string());
-    members.filter_map(|member| member["value"]["id"].as_u64()).collect()
+    members(host).filter_map(|member| member["id"].as_u64()).collect()
 }
 
 pub(super) fn on_write(host: usize) {
@@ -56,6 +73,6 @@ pub(super) fn on_write(host: usize) {
         ticks.len()
     });
     if epochs > EPOCHS_MAX {
-        fail("steady", None, &format!("the messages of {} are taken over again and again", host::name(host)));
+        fail(Check::Steady, None, &format!("the messages of {} are taken over again and again", host::name(host)));
     }
 }

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use posthouse_proto::v1;
 
+use super::claims::{Check, fail};
 use super::reach::{self, Effect};
 use super::{Message, message, signals};
 use crate::host::Host;
-use crate::journal::{count, fail};
+use crate::journal::count;
 use crate::outside::administrator::admin;
 use crate::outside::number_in;
 use crate::world::World;
@@ -18,7 +19,7 @@ pub(super) async fn after_calm(world: &World, host: &Host, recorded: impl Iterat
     let request = v1::MessageTraceRequest { letters, since_secs: 1 << 30, limit: 10_000, ..Default::default() };
     let listed = match admin!(world, host, MessageTrace, request) {
         Ok(reply) => reply.messages,
-        Err(error) => fail("named", None, &format!("all nodes answer, and the lost messages are not listed: {error}")),
+        Err(error) => return fail(Check::Named, None, &format!("the lost messages are not listed: {error}")),
     };
     let (listed, reports): (Vec<_>, Vec<_>) = listed.into_iter().partition(|one| one.message_id.ends_with("@sim>"));
     let listed: BTreeSet<usize> = listed.iter().filter_map(|one| number_in(&one.message_id)).collect();
@@ -29,15 +30,15 @@ pub(super) async fn after_calm(world: &World, host: &Host, recorded: impl Iterat
     };
 
     for message in recorded.map(message).filter(|message| is_lost(message) && message.untold() == message.owed()) {
-        // Ids of a clock that is behind may be older than the cluster.
+        // records.md: a wrong clock moves records. Ids of a clock that is behind may be older than the cluster.
         if has_clock_fault(&message) {
             continue;
         }
         if !listed.contains(&message.number) && !is_report_listed(&message) {
-            fail("named", Some(message.number), "is in the records and on no disk, and is not listed as lost");
+            fail(Check::Named, Some(message.number), "is in the records and on no disk, and is not listed as lost");
         }
-        if !signals::was_loss_told_since(message.began_ms) && !message.is_reached_by(&[Effect::TurnsBack], 0) {
-            fail("named", Some(message.number), "is in the records and on no disk, and no status has named a loss");
+        if !signals::was_loss_told_since(message.began_ms) {
+            fail(Check::Told, Some(message.number), "is in the records and on no disk, and no status has named a loss");
         }
         count("lost messages that are listed", 1);
     }
@@ -46,7 +47,7 @@ pub(super) async fn after_calm(world: &World, host: &Host, recorded: impl Iterat
         let faults = reach::since(message.began_ms.saturating_sub(reach::SETTLED_MS));
         let disturbing = faults.iter().filter(|fault| fault.effect.disturbs()).count();
         if disturbing < 1 + usize::from(message.wants_copy && world.plan.nodes > 1) {
-            fail("named", Some(message.number), "is listed as lost, and has ended");
+            fail(Check::Named, Some(message.number), "is listed as lost, and has ended");
         }
         count("messages that are listed as lost, and have ended", 1);
     }

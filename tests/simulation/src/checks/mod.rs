@@ -1,7 +1,9 @@
 //! What the run knows about each message, and the checks of `docs/internals/simulation.md` that follow each event.
 
+pub(crate) mod claims;
 mod epochs;
 mod lost;
+pub(crate) mod ndrs;
 pub(crate) mod orders;
 pub(crate) mod patience;
 pub(crate) mod places;
@@ -12,6 +14,7 @@ pub(crate) mod returns;
 pub(crate) mod rights;
 pub(crate) mod signals;
 pub(crate) mod single;
+pub(crate) mod spare;
 pub(crate) mod verdict;
 
 use std::cell::{Cell, RefCell};
@@ -22,13 +25,14 @@ use std::rc::Rc;
 use posthouse_simulated_machine::net::UnixListener;
 use posthouse_simulated_machine::true_ms;
 
+use self::claims::{Check, fail};
 use self::orders::Ordered;
 use self::places::Record;
 use self::reach::Effect;
 use self::repeats::Delivery;
 use crate::faults::Aim;
 use crate::host;
-use crate::journal::{self, excuse, fail};
+use crate::journal;
 use crate::outside::{Connector, devices, next_hop, number_in};
 
 thread_local! {
@@ -47,6 +51,8 @@ pub(crate) struct Message {
     lines: usize,
     pub(crate) began_ms: u64,
     pub(crate) acknowledged_ms: Option<u64>,
+    /// When it was received, as its first record says.
+    dated_ms: Option<i64>,
     recipients: Vec<Recipient>,
     /// Its own id and the ids of its reports.
     ids: BTreeSet<String>,
@@ -66,12 +72,12 @@ pub(crate) struct Message {
     halved_ms: Option<u64>,
     /// The machine on which each of its ids was first kept as failed.
     failed_on: BTreeMap<u64, usize>,
-    /// When an administrator has released it from quarantine.
-    released_ms: Vec<u64>,
+    /// Whether a fault has taken a place of it or of an NDR, until it has two copies again.
+    has_lost_copy: bool,
+    /// The recipients that some record has had as failed.
+    failed: BTreeSet<String>,
     /// The recipients whose report has had a place.
     in_reports: BTreeSet<String>,
-    /// The recipients whose report has had two places.
-    reports_copied: BTreeSet<String>,
     /// When each machine last made it its own.
     owned_since_ms: BTreeMap<usize, u64>,
     /// The same for each node id and epoch, because an older disk may come back.
@@ -79,8 +85,8 @@ pub(crate) struct Message {
     /// The latest of those times among the machines that have written its end of mail data, and that machine.
     latest_sender: Option<(u64, usize)>,
     order: Option<Ordered>,
-    /// It had failed, and was deleted for its age or to make room.
-    has_aged: bool,
+    /// It had failed, and was deleted to make room.
+    is_evicted: bool,
 }
 
 #[derive(Clone)]
@@ -114,10 +120,15 @@ impl Message {
     }
 
     fn open(&self, counts_reports: bool) -> Vec<&str> {
-        let is_promised = self.acknowledged_ms.is_some() && !self.order.is_some_and(Ordered::deletes) && !self.has_aged;
+        let is_promised =
+            self.acknowledged_ms.is_some() && !self.order.is_some_and(Ordered::deletes) && !self.is_evicted;
         let is_open =
             |one: &&Recipient| is_promised && one.deliveries.is_empty() && !(counts_reports && one.is_reported);
         self.recipients.iter().filter(is_open).map(|one| one.address.as_str()).collect()
+    }
+
+    pub(crate) fn has_arrived(&self) -> bool {
+        self.recipients.iter().any(|one| !one.deliveries.is_empty())
     }
 
     /// Whether it was acknowledged before this time.
@@ -147,12 +158,16 @@ pub(crate) fn messages() -> Vec<Rc<Message>> {
     MESSAGES.with_borrow(|messages| messages.iter().filter(|message| !message.records.is_empty()).cloned().collect())
 }
 
+fn all_messages() -> Vec<Rc<Message>> {
+    MESSAGES.with_borrow(Clone::clone)
+}
+
 /// What the lines of a message's story contain.
 pub(crate) fn names_of(number: usize) -> Vec<String> {
     with_message(number, |message| [format!("<{number}@sim>")].into_iter().chain(message.ids.clone()).collect())
 }
 
-/// Without faults by chance, fewer excuses hold.
+/// Without faults by chance, some checks demand more.
 pub(crate) fn set_story_alone(is_alone: bool) {
     IS_STORY_ALONE.set(is_alone);
 }
@@ -183,6 +198,7 @@ pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
             lines,
             began_ms: true_ms(),
             acknowledged_ms: None,
+            dated_ms: None,
             recipients: Vec::new(),
             ids: BTreeSet::new(),
             records: BTreeMap::new(),
@@ -193,14 +209,14 @@ pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
             receipt_struck_ms: None,
             halved_ms: None,
             failed_on: BTreeMap::new(),
-            released_ms: Vec::new(),
+            has_lost_copy: false,
+            failed: BTreeSet::new(),
             in_reports: BTreeSet::new(),
-            reports_copied: BTreeSet::new(),
             owned_since_ms: BTreeMap::new(),
             tenures: BTreeMap::new(),
             latest_sender: None,
             order: None,
-            has_aged: false,
+            is_evicted: false,
         }));
         messages.len() - 1
     })
@@ -251,17 +267,11 @@ fn on_acknowledged(number: usize, host: usize) {
     if places > usize::from(connector == Connector::Require) {
         return;
     }
-    let changes = [Effect::Uncopies, Effect::TurnsBack, Effect::BeginsAgain];
-    if places == 0 || message.wants_copy || !reach::any_since(message.began_ms, &changes) {
-        fail("synced", Some(number), &format!("was acknowledged under {connector:?} with {places} places"));
+    // durability.md: with `off`, the 250 follows the sync of one node.
+    let was_off = !message.wants_copy && reach::any_since(message.began_ms, &[Effect::Uncopies]);
+    if places == 0 || !was_off {
+        fail(Check::Synced, Some(number), &format!("was acknowledged under {connector:?} with {places} places"));
     }
-    excuse("the connector wanted no copies for a while");
-}
-
-/// The recipients that a non-delivery report names.
-fn failed_in(report: &str) -> Vec<String> {
-    let blocks = report.split("Final-Recipient: rfc822;").skip(1).filter(|block| block.contains("Action: failed"));
-    blocks.filter_map(|block| block.lines().next()).map(|address| orders::recipient_of(address.trim())).collect()
 }
 
 pub(crate) fn on_arrival(arrival: &Arrival) {
@@ -269,12 +279,7 @@ pub(crate) fn on_arrival(arrival: &Arrival) {
     let address = if is_report { &arrival.recipients[0] } else { &arrival.sender };
     let Some(number) = number_in(&format!("<{address}>")) else { return };
     if is_report {
-        let failed = failed_in(&arrival.content);
-        journal::count("reports delivered", 1);
-        journal::note_message(number, &format!("is reported by {from} as failed for {failed:?}"));
-        return with_message(number, |message| {
-            message.recipients.iter_mut().for_each(|one| one.is_reported |= failed.contains(&one.address));
-        });
+        return ndrs::on_arrival(number, &from, &arrival.content);
     }
     journal::note_message(number, &format!("arrives from {from} for {:?}", arrival.recipients));
     let (lines, accepted) = with_message(number, |message| {
@@ -283,7 +288,7 @@ pub(crate) fn on_arrival(arrival: &Arrival) {
     let is_whole = arrival.content.starts_with("Received:")
         && arrival.content.ends_with(&format!("\r\n\r\n{}", devices::body(number, lines)));
     if !is_whole || arrival.recipients.iter().any(|one| !accepted.contains(&orders::recipient_of(one))) {
-        fail("progress", Some(number), "arrives with other content or recipients than were accepted");
+        return fail(Check::Intact, Some(number), "arrives with other content or recipients than were accepted");
     }
     orders::on_arrival(number, arrival);
     arrival

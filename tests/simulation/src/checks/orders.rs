@@ -7,9 +7,10 @@ use posthouse_proto::v1;
 use posthouse_simulated_machine::random::Random;
 use posthouse_simulated_machine::true_ms;
 
-use super::reach::{self, Effect, OLD_DATA, SETTLED_MS};
+use super::claims::{Check, fail};
+use super::reach::{self, Effect, SETTLED_MS};
 use super::{Arrival, Message, is_story_alone, message, messages, with_message};
-use crate::journal::{self, excuse, fail};
+use crate::journal;
 use crate::outside::administrator::admin;
 use crate::outside::next_hop;
 use crate::world::World;
@@ -36,7 +37,7 @@ pub(crate) enum Order {
 
 #[derive(Clone, Copy)]
 pub(super) struct Ordered {
-    order: Order,
+    pub(super) order: Order,
     at_ms: u64,
     had_two_places: bool,
     /// It was acknowledged while both nodes were well, or in a story whose faults cannot undo it.
@@ -145,9 +146,9 @@ pub(super) fn on_arrival(number: usize, arrival: &Arrival) {
     }
     let was_ordered = message.order.is_some_and(|one| one.order == Order::ResendElsewhere);
     if is_elsewhere && !was_ordered {
-        fail("orders", Some(number), "arrives at another address without an order");
+        fail(Check::Intact, Some(number), "arrives at another address without an order");
     }
-    let Some(Ordered { order, at_ms, is_binding: true, .. }) = message.order else { return };
+    let Some(Ordered { order, is_binding: true, .. }) = message.order else { return };
     let is_obeyed = match order {
         Order::Hold => ARE_RELEASED.get(),
         Order::Redirect => arrival.port == next_hop::OTHER_PORT,
@@ -158,20 +159,15 @@ pub(super) fn on_arrival(number: usize, arrival: &Arrival) {
     };
     if is_obeyed {
         journal::count("orders that were seen to hold", 1);
-    } else if message.is_reached_by(&OLD_DATA, at_ms) {
-        excuse("old data undo an order");
-    } else if message.released_ms.iter().any(|released_ms| *released_ms >= at_ms) {
-        excuse("an administrator undoes an order by a release from quarantine");
     } else {
-        fail("orders", Some(number), &format!("arrives against the order {order:?}"));
+        fail(Check::Orders, Some(number), &format!("arrives against the order {order:?}"));
     }
 }
 
 /// While queues move as planned, `queue list` shows each message or says that some are moving.
 pub(crate) async fn check_listing(world: &'static World) {
-    use Effect::{BeginsAgain, FailsWrites, Forgets, Interrupts, InterruptsAll, Leaves, TurnsBack, Unfences};
-    let (began_ms, effects) =
-        (true_ms(), [Leaves, Interrupts, InterruptsAll, FailsWrites, Forgets, Unfences, TurnsBack, BeginsAgain]);
+    use Effect::{BeginsAgain, FailsWrites, Forgets, Interrupts, InterruptsAll, Leaves};
+    let (began_ms, effects) = (true_ms(), [Leaves, Interrupts, InterruptsAll, FailsWrites, Forgets, BeginsAgain]);
     let is_disturbed = || reach::any_since(began_ms.saturating_sub(3 * SETTLED_MS), &effects);
     if is_disturbed() {
         return;
@@ -197,7 +193,7 @@ pub(crate) async fn check_listing(world: &'static World) {
             && is_there(&message)
             && list.messages.iter().all(|one| !message.ids.contains(&one.id))
         {
-            fail("truth", Some(message.number), "is missing in queue list, which does not say that a queue moves");
+            fail(Check::Truth, Some(message.number), "is missing in queue list, which does not say that a queue moves");
         }
     }
 }

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 
 use posthouse_simulated_machine::{net, true_ms};
 
+use super::claims::{Check, fail};
 use super::epochs;
 use super::reach::{self, Effect};
 use crate::host;
-use crate::journal::fail;
 
 /// Ten seconds by a clock that is fast.
 const WAIT_MIN_MS: u64 = 8_500;
@@ -43,6 +43,10 @@ pub(super) fn on_refused(host: usize, listener: SocketAddr, device: SocketAddr) 
     let is_in_vain = is_stopping || is_taken_over || is_unwanted || is_alone(host);
     if waited_ms < WAIT_MIN_MS && !is_in_vain {
         let name = host::name(host);
-        fail("patient", Some(number), &format!("is refused by {name} after {waited_ms} ms for want of a second copy"));
+        fail(
+            Check::Patient,
+            Some(number),
+            &format!("is refused by {name} after {waited_ms} ms for want of a second copy"),
+        );
     }
 }

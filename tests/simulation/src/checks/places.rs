@@ -11,27 +11,23 @@ use std::sync::{Arc, Mutex};
 
 use posthouse_simulated_database::stored::{self, Change, Damage, Image, Stored, Value};
 use posthouse_simulated_machine::random::Random;
-use posthouse_simulated_machine::{Machine, START_MS, lock, true_ms};
+use posthouse_simulated_machine::{Machine, lock, true_ms};
 use serde::Deserialize;
 
-use super::reach::{self, Effect, OLD_DATA, Struck};
-use super::{MESSAGES, Message, failed_in, message, signals, with_message};
+use super::claims::{self, Check, Scope, fail};
+use super::reach::{self, Effect};
+use super::{MESSAGES, Message, message, ndrs, signals, with_message};
 use crate::faults::Aim;
 use crate::host::{self, Host};
-use crate::journal::{self, excuse, fail};
+use crate::journal;
 use crate::outside::number_in;
 
 /// A receipt may be under way for so long after the disk that gave it was struck.
 const RECEIPT_MS: u64 = 10_000;
 /// A write waits no longer for a full or hanging disk.
 const WRITE_WAITS_MS: u64 = 30_000;
-/// No run lasts longer, also by a clock that drifts.
-const RUN_MS_MAX: i64 = 3_600_000;
-const END_OUTLIVES_REPORT: &str = "the end of a recipient outlives copies of its report";
 
 thread_local! {
-    /// Each machine whose clock was set, when, and how far the clock was ahead before.
-    static JUMPS: RefCell<Vec<(Machine, u64, i64)>> = const { RefCell::new(Vec::new()) };
     /// The bytes of failed messages that one node keeps, once a fault has made that small.
     static KEPT_BYTES_MAX: Cell<Option<u64>> = const { Cell::new(None) };
     static SPOOLS: RefCell<BTreeMap<usize, Arc<Mutex<Stored>>>> = const { RefCell::new(BTreeMap::new()) };
@@ -52,18 +48,16 @@ pub(crate) struct Record {
     pub(crate) is_held: bool,
     /// In quarantine until an administrator decides.
     pub(crate) is_parked: bool,
-    is_beyond_repair: bool,
     /// Its record or its content cannot be read, or is wrong.
     pub(super) is_damaged: bool,
     length: u64,
-    /// Since when its age counts, by the clock of the machine that has written the time.
-    since_ms: i64,
+    received_ms: i64,
     /// The node id and epoch of its owner.
     pub(super) tenure: (u64, u64),
     /// The recipients for which it is a place. None if it is damaged or not synced.
     pub(crate) place_for: BTreeSet<String>,
-    /// The recipients whose failure it reports, if reports are no places.
-    tells_of: BTreeSet<String>,
+    /// The recipients whose failure it reports. None if it is damaged or not synced.
+    pub(super) tells_of: BTreeSet<String>,
     /// The recipients that have failed, and for which it is kept.
     pub(crate) kept_for: BTreeSet<String>,
     /// Where a report goes.
@@ -78,6 +72,11 @@ impl Record {
 
     pub(crate) fn is_place_for(&self, recipient: &str) -> bool {
         self.place_for.contains(recipient)
+    }
+
+    /// Whether it is the message itself, and the recipient has neither got it nor failed.
+    pub(super) fn is_pending_for(&self, recipient: &str) -> bool {
+        !self.is_report && self.is_place_for(recipient) && !self.kept_for.contains(recipient)
     }
 }
 
@@ -154,7 +153,6 @@ fn read(image: &Image, id: u64) -> Option<(usize, bool, Record)> {
         (Record { is_queued, is_quarantined, copies: copies.len(), ..Record::default() }, None);
     let reasons = values(image, "quarantine", &[&id.to_be_bytes()[..], b"r"].concat());
     found.is_parked = reasons.iter().any(|reason| reason.bytes.starts_with(b"no member knows it"));
-    found.is_beyond_repair = reasons.iter().any(|reason| reason.bytes.starts_with(b"damaged beyond repair"));
     // After the format's byte; a copy has its size and its number of chunks before that.
     let own = queued.iter().chain(&quarantined).map(|value| (value, 1));
     for (value, head) in own.chain(copies.iter().map(|value| (value, 13))) {
@@ -165,8 +163,8 @@ fn read(image: &Image, id: u64) -> Option<(usize, bool, Record)> {
         about = Some((number, record.wants_copy));
         if queued.iter().any(|one| Arc::ptr_eq(one, value)) {
             found.tenure = (record.owner, record.epoch);
-            found.since_ms = record.kept_since_ms.unwrap_or(record.received_at_ms);
         }
+        found.received_ms = record.received_at_ms;
         found.is_held |= record.held.is_some();
         if record.kept_since_ms.is_some() && queued.iter().any(|one| Arc::ptr_eq(one, value)) {
             (found.is_queued, found.is_failed) = (false, true);
@@ -175,12 +173,12 @@ fn read(image: &Image, id: u64) -> Option<(usize, bool, Record)> {
             record.recipients.iter().filter(|one| one.is_kept).map(|one| super::orders::recipient_of(&one.path)),
         );
         match content(image, id, &record).filter(|_| is_readable(value)) {
-            Some(report) if found.is_report && super::keeps_failed() => {
-                found.tells_of.extend(failed_in(&String::from_utf8_lossy(&report)));
-            }
             Some(report) if found.is_report => {
-                found.place_for.extend(failed_in(&String::from_utf8_lossy(&report)));
+                found.tells_of.extend(ndrs::failed_in(&String::from_utf8_lossy(&report)));
                 found.reports_to.clone_from(first);
+                if !super::keeps_failed() {
+                    found.place_for.clone_from(&found.tells_of);
+                }
             }
             Some(_) => {
                 let pending = record.recipients.iter().filter(|one| one.state.is_none() || one.is_kept);
@@ -211,8 +209,9 @@ fn update(host: usize, id: u64, is_written: bool) {
         let spool = lock(spools.get(&host)?);
         let (number, wants_copy, mut record) = read(&spool.live, id)?;
         if !is_synced(&spool, id) {
-            let synced = read(&spool.synced, id).map(|(_, _, record)| record.place_for).unwrap_or_default();
-            record.place_for.retain(|recipient| synced.contains(recipient));
+            let synced = read(&spool.synced, id).map(|(_, _, record)| record).unwrap_or_default();
+            record.place_for.retain(|recipient| synced.place_for.contains(recipient));
+            record.tells_of.retain(|recipient| synced.tells_of.contains(recipient));
         }
         Some((number, wants_copy, record))
     });
@@ -225,7 +224,8 @@ fn update(host: usize, id: u64, is_written: bool) {
     }
     if let Some(other) = NUMBERS.with_borrow_mut(|numbers| numbers.insert(id, number)).filter(|other| *other != number)
     {
-        share_an_id([other, number]);
+        fail(Check::Kept, Some(number), &format!("has the same id as <{other}@sim>"));
+        journal::end_early("two parts of a split cluster make the same id");
     }
     let told = with_message(number, |message| {
         let before = message.records.remove(&(host, id));
@@ -244,6 +244,7 @@ fn update(host: usize, id: u64, is_written: bool) {
         if record.is_report {
             message.in_reports.extend(record.place_for.iter().cloned());
         } else {
+            message.dated_ms.get_or_insert(record.received_ms);
             message.wants_copy |= wants_copy && message.ever.is_empty();
             message.ever.extend((!record.place_for.is_empty()).then_some(host));
             // A successor may have had an older record in quarantine.
@@ -256,9 +257,7 @@ fn update(host: usize, id: u64, is_written: bool) {
                 message.acknowledged_ms.inspect(|_| Aim::Takeover.happens_on(host));
             }
         }
-        for (_, other) in message.records.iter().filter(|(key, _)| key.1 == id && record.is_report) {
-            message.reports_copied.extend(other.place_for.intersection(&record.place_for).cloned());
-        }
+        message.failed.extend(record.kept_for.iter().cloned());
         if message.ids.is_empty() && record.is_held {
             super::orders::held_by_quota(message);
         }
@@ -273,16 +272,6 @@ fn update(host: usize, id: u64, is_written: bool) {
     told.inspect(|told| journal::note_message(number, &format!("{} {told}", host::name(host))));
 }
 
-/// Two parts of a split cluster can have the same node id, and begin two messages in the same millisecond.
-fn share_an_id(numbers: [usize; 2]) -> ! {
-    let [first, second] = numbers.map(message);
-    if first.began_ms.abs_diff(second.began_ms) > 1_000 || !reach::any_since(0, &OLD_DATA) {
-        fail("kept", Some(first.number), &format!("has the same id as <{}@sim>", second.number));
-    }
-    excuse("two parts of a split cluster make the same id; the run ends");
-    journal::finish(None)
-}
-
 impl std::fmt::Display for Record {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let flags = [
@@ -293,7 +282,8 @@ impl std::fmt::Display for Record {
             (self.is_held, " held"),
         ];
         let words: String = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, word)| *word).collect();
-        write!(f, "{}{words}, {} copies, a place for {:?}", self.id, self.copies, self.place_for)
+        let named = if self.is_report { &self.tells_of } else { &self.place_for };
+        write!(f, "{}{words}, {} copies, whole for {named:?}", self.id, self.copies)
     }
 }
 
@@ -339,41 +329,22 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
         let name = host::name(host);
         let lost = before.owed().into_iter().find(|to| has_place(&before, to) && !has_place(&after, to));
         let is_halved = before.holders().len() >= 2 && after.holders().len() == 1 && after.wants_copy;
-        let expired = of_expired_report(&before, &after);
         // An end counts at once, also if other machines still have places: they follow its tombstone.
         match lost {
-            _ if !expired.is_empty() => {
-                excuse("a report expires by a clock that is days ahead");
-                with_message(number, |message| {
-                    message.recipients.iter_mut().for_each(|one| one.is_reported |= expired.contains(&&*one.address))
-                });
-            }
-            _ if has_aged(&before, &after, host) => {
-                excuse("a failed message ages by a clock that is days ahead");
-                with_message(number, |message| message.has_aged = true);
-            }
+            // queue.md: at the limit for failed messages, a node deletes the oldest.
             _ if is_over_bound && ends_failed(&before, &after) => {
-                excuse("the messages that have failed on one node exceed its bound");
-                with_message(number, |message| message.has_aged = true);
+                journal::count("failed messages that made room", 1);
+                with_message(number, |message| message.is_evicted = true);
             }
-            None if !is_halved => {}
-            _ if !super::keeps_failed()
-                && after.records.values().any(|record| record.is_report && record.is_beyond_repair)
-                && !is_deletion_of_message(&before, &after) =>
-            {
-                excuse("the only copy of a report is damaged");
-                with_message(number, |message| message.recipients.iter_mut().for_each(|one| one.is_reported = true));
+            Some(lost) => {
+                fail(Check::Kept, Some(number), &format!("loses its last place for {lost} by a write of {name}"))
             }
-            _ if was_returned_as_damaged(&before, host) && is_deletion(&before, &after) => {
-                excuse("a removed machine brings a message that was returned as damaged")
+            // replication.md, invariant 2: the receipt was right when it was given.
+            None if is_under_way(after.receipt_struck_ms, host) && is_deletion(&before, &after) => {}
+            None if is_halved => {
+                fail(Check::Two, Some(number), &format!("goes from two places to one by a write of {name}"))
             }
-            _ if is_under_way(after.receipt_struck_ms, host) && is_deletion(&before, &after) => {
-                excuse("a disk is lost while its receipt is under way")
-            }
-            None if is_replaced_by_report(&before, &after) => excuse(END_OUTLIVES_REPORT),
-            Some(_) if have_faults_taken_the_report(&before, &after) => excuse(END_OUTLIVES_REPORT),
-            Some(lost) => fail("kept", Some(number), &format!("loses its last place for {lost} by a write of {name}")),
-            None => fail("two", Some(number), &format!("goes from two places to one by a write of {name}")),
+            None => {}
         }
     }
 }
@@ -384,90 +355,8 @@ fn is_deletion(before: &Message, after: &Message) -> bool {
     count(after) < count(before)
 }
 
-/// Whether a record of the message itself has gone, and not of a report.
-fn is_deletion_of_message(before: &Message, after: &Message) -> bool {
-    before.records.iter().any(|(key, record)| !record.is_report && !after.records.contains_key(key))
-}
-
-/// Whether only records of the message itself have gone, and the reports that replace them have had two places.
-fn is_replaced_by_report(before: &Message, after: &Message) -> bool {
-    let mut gone = before.records.iter().filter(|(key, record)| after.records.get(key) != Some(record));
-    gone.all(|(_, record)| {
-        let mut owed = before.owed().into_iter().filter(|to| record.is_place_for(to));
-        !record.is_report && owed.all(|to| before.reports_copied.contains(to))
-    })
-}
-
-/// Whether each recipient that has lost its last place had failed, and two disks have lost its report. That place was an
-/// older record, which gives way to a record with the failure.
-fn have_faults_taken_the_report(before: &Message, after: &Message) -> bool {
-    let loses_data = |fault: &&Struck| matches!(fault.effect, Effect::Forgets | Effect::TurnsBack);
-    let struck: BTreeSet<usize> = before.faults().iter().filter(loses_data).map(|fault| fault.host).collect();
-    let mut lost = before.owed().into_iter().filter(|to| has_place(before, to) && !has_place(after, to));
-    struck.len() >= 2
-        && before.records.values().all(|record| !record.is_report)
-        && lost.all(|to| before.reports_copied.contains(to))
-}
-
 fn has_place(message: &Message, to: &str) -> bool {
     message.records.values().any(|record| record.is_place_for(to))
-}
-
-/// A report that cannot be delivered ends there. Returns the recipients that it was about.
-fn of_expired_report<'a>(before: &'a Message, after: &Message) -> Vec<&'a str> {
-    // An older copy on the same machine stays, without the content.
-    let is_gone =
-        |key| after.records.get(key).is_none_or(|now: &Record| !now.is_queued && !now.is_quarantined && now.is_damaged);
-    // The shadow may delete its copy before the owner has written the end.
-    let has_lost_record = |id: u64| before.records.keys().any(|key| key.1 == id && is_gone(key));
-    let ended = before.records.iter().filter(|((owner, id), record)| {
-        record.is_report && record.is_queued && seems_older(record, 5, *owner) && has_lost_record(*id)
-    });
-    let ids: Vec<&str> = ended.map(|(_, record)| &*record.id).collect();
-    let is_named =
-        |to: &&str| before.records.values().any(|record| ids.contains(&&*record.id) && record.is_place_for(to));
-    before.owed().into_iter().filter(is_named).collect()
-}
-
-/// The sender is told to send it again, because the last whole record was on a machine that was no member then. That
-/// machine may still have the report about a recipient that had failed before.
-fn was_returned_as_damaged(message: &Message, host: usize) -> bool {
-    let has_report = message.records.values().any(|record| record.is_report && !record.is_damaged);
-    let has_failed = |to: &&str| message.records.values().any(|record| record.kept_for.contains(*to));
-    let will_be_told = |to: &&str| message.records.values().any(|record| record.tells_of.contains(*to));
-    message.untold().iter().all(|to| will_be_told(to) || has_report && has_failed(to))
-        && message.records.values().any(|record| !record.is_report && record.is_beyond_repair)
-        && message.records.iter().any(|(key, record)| key.0 == host && record.copies > 0)
-        && message.faults().iter().any(|fault| {
-            fault.is_on(host) && matches!(fault.effect, Effect::Forgets | Effect::TurnsBack | Effect::BeginsAgain)
-        })
-}
-
-fn has_aged(before: &Message, after: &Message, host: usize) -> bool {
-    // While the owner's disk hangs, its shadow makes the deletion first.
-    let is_deleted = |id| before.records.contains_key(&(host, id)) && !after.records.contains_key(&(host, id));
-    let mut failed = before.records.iter().filter(|(_, record)| record.is_failed);
-    failed.any(|(&(owner, id), record)| {
-        (owner == host && ends_failed(before, after) || is_deleted(id)) && seems_older(record, 7, owner)
-    })
-}
-
-/// The clock of a machine is about to be set.
-pub(crate) fn before_jump(host: &Host) {
-    let ahead_ms = host.machine.state().wall_clock_ahead_ms;
-    JUMPS.with_borrow_mut(|jumps| jumps.push((host.machine.clone(), true_ms(), ahead_ms)));
-}
-
-/// Whether a record was so many days old by the clock of a machine, when that machine decided on a write. A clock that
-/// was behind when the record was written counts too.
-fn seems_older(record: &Record, days: i64, host: usize) -> bool {
-    let min_ms = record.since_ms + days * 86_400_000 - (START_MS + RUN_MS_MAX);
-    let was = |(machine, at_ms, ahead_ms): &(Machine, u64, i64)| {
-        host::number_of(machine.ip()) == Some(host)
-            && (at_ms + WRITE_WAITS_MS > true_ms() && *ahead_ms > min_ms
-                || machine.state().wall_clock_ahead_ms > min_ms)
-    };
-    JUMPS.with_borrow(|jumps| jumps.iter().any(was))
 }
 
 fn ends_failed(before: &Message, after: &Message) -> bool {
@@ -553,16 +442,23 @@ fn compare(host: &Host, is_disk_lost: bool) {
     read_all(host.number, &host.dir().join("spool"));
     for before in before {
         let now = message(before.number);
-        let has_lost = |(key, record): (_, &Record)| {
-            !record.place_for.is_empty()
-                && now.records.get(key).is_none_or(|now| !now.place_for.is_superset(&record.place_for))
+        let has_lost = |part: fn(&Record) -> &BTreeSet<String>| {
+            let left = |key| now.records.get(key).map(part).cloned().unwrap_or_default();
+            before.records.iter().any(|(key, record)| !part(record).is_subset(&left(key)))
         };
-        if !before.records.iter().any(has_lost) {
+        let has_lost_place = has_lost(|record| &record.place_for);
+        if !has_lost_place && !has_lost(|record| &record.tells_of) {
+            continue;
+        }
+        with_message(before.number, |message| {
+            message.has_lost_copy = true;
+            message.struck_ms = Some(true_ms());
+        });
+        if !has_lost_place {
             continue;
         }
         let (had, has) = (before.holders().len(), now.holders().len());
         with_message(before.number, |message| {
-            message.struck_ms = Some(true_ms());
             if had > 1 + usize::from(before.wants_copy) {
                 message.receipt_struck_ms = message.struck_ms;
             }
@@ -570,6 +466,9 @@ fn compare(host: &Host, is_disk_lost: bool) {
         });
         match before.halved_ms {
             _ if had == 0 || has > 0 => {}
+            _ if before.has_had_two() && claims::scope() == Scope::Model => {
+                fail(Check::Kept, Some(before.number), &format!("loses its last place by a fault of {}", host.name));
+            }
             Some(first_ms) if is_disk_lost && before.wants_copy => signals::on_loss(before.number, first_ms),
             _ => journal::count("messages that a fault left without a place otherwise", 1),
         }
@@ -582,24 +481,17 @@ pub(crate) fn after_move(host: &Host) {
         message.records.iter().any(|(key, at)| key.0 == host.number && (at.is_queued || at.is_failed))
     };
     if let Some(message) = super::messages().iter().find(is_queued) {
-        fail("progress", Some(message.number), &format!("does not move away from {}", host.name));
+        fail(Check::Progress, Some(message.number), &format!("does not move away from {}", host.name));
     }
 }
 
-pub(crate) fn has_parked(host: usize) -> bool {
-    MESSAGES.with_borrow(|all| {
-        all.iter().flat_map(|one| &one.records).any(|(key, record)| key.0 == host && record.is_parked)
-    })
-}
-
-/// Notes that an administrator releases what waits in the quarantine of a machine. Returns the ids.
-pub(crate) fn release_parked(host: usize) -> Vec<String> {
+/// The ids that wait in the quarantine of a machine for an administrator: of the messages that have ended, or of the
+/// other messages.
+pub(crate) fn parked(host: usize, have_ended: bool) -> Vec<String> {
     let mut ids = Vec::new();
     for message in super::messages() {
-        for (_, record) in message.records.iter().filter(|(key, record)| key.0 == host && record.is_parked) {
-            with_message(message.number, |message| message.released_ms.push(true_ms()));
-            ids.push(record.id.clone());
-        }
+        let parked = message.records.iter().filter(|(key, record)| key.0 == host && record.is_parked);
+        ids.extend(parked.filter(|(_, record)| message.needs(record) != have_ended).map(|(_, one)| one.id.clone()));
     }
     ids
 }
@@ -621,43 +513,34 @@ pub(crate) enum Part {
     Record,
 }
 
-/// Damages one message on a machine. Returns whether it had any.
-pub(crate) fn damage(host: &Host, part: Part, damage: Damage, random: &mut Random) -> bool {
-    let all = stored_parts(host, part);
-    if !all.is_empty() {
-        set_damage(host, &all[random.below(all.len())], damage, random);
-        after_fault(host);
+/// A part of a message or of its NDR on one machine.
+pub(crate) struct StoredPart {
+    pub(crate) number: usize,
+    pub(crate) id: u64,
+    values: Vec<Arc<Value>>,
+}
+
+impl StoredPart {
+    /// Call [`after_fault`] afterwards.
+    pub(crate) fn damage(&self, host: &Host, damage: Damage, random: &mut Random) {
+        self.values[random.below(self.values.len())].set_damage(damage);
+        journal::note(format!("<{}@sim> is {damage:?} on {}", self.number, host.name));
     }
-    !all.is_empty()
 }
 
-/// Damages about two thirds of the messages and copies on a machine. Returns whether it had any.
-pub(crate) fn damage_many(host: &Host, damages: &[Damage], random: &mut Random) -> bool {
-    let mut all: Vec<_> = [Part::Message, Part::Copy].into_iter().flat_map(|part| stored_parts(host, part)).collect();
-    all.retain(|_| !random.one_in(3));
-    all.iter().for_each(|one| set_damage(host, one, random.pick(damages), random));
-    after_fault(host);
-    !all.is_empty()
-}
-
-/// The messages that have this part on a machine, each with the part's values.
-fn stored_parts(host: &Host, part: Part) -> Vec<(usize, Vec<Arc<Value>>)> {
+/// This part of each message that has it on a machine.
+pub(crate) fn stored_parts(host: &Host, part: Part) -> Vec<StoredPart> {
     let Some(spool) = stored::find(&host.dir().join("spool")) else { return Vec::new() };
     let image = lock(&spool).live.clone();
-    let of_id = |(id, number): (&u64, &usize)| {
-        let [queued, quarantined, copies] = stored_records(&image, *id);
+    let of_id = |(&id, &number): (&u64, &usize)| {
+        let [queued, quarantined, copies] = stored_records(&image, id);
         let is_meant = part != Part::Copy && !queued.is_empty() || part != Part::Message && !copies.is_empty();
         let values = match part {
             Part::Record => [queued, quarantined, copies].concat(),
             Part::Message | Part::Copy => values(&image, "body", &id.to_be_bytes()),
         };
-        (is_meant && !values.is_empty()).then_some((*number, values))
+        (is_meant && !values.is_empty()).then_some(StoredPart { number, id, values })
     };
     NUMBERS
         .with_borrow(|numbers| ids_on(host.number).iter().filter_map(|id| of_id(numbers.get_key_value(id)?)).collect())
-}
-
-fn set_damage(host: &Host, (number, values): &(usize, Vec<Arc<Value>>), damage: Damage, random: &mut Random) {
-    values[random.below(values.len())].set_damage(damage);
-    journal::note(format!("<{number}@sim> is {damage:?} on {}", host.name));
 }

@@ -1,5 +1,4 @@
-//! The faults that have struck, and how far each reaches: to the messages that were on its machine while it lasted. An
-//! excuse needs a fault that reaches the message.
+//! The faults that have struck, and how far each reaches: to the messages that were on its machine while it lasted.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -13,7 +12,6 @@ use crate::host::Host;
 pub(super) const RECORDED_MS: u64 = 1_500;
 /// After a fault, the copies are complete again within this time.
 pub(crate) const SETTLED_MS: u64 = 20_000;
-pub(crate) const OLD_DATA: [Effect; 2] = [Effect::TurnsBack, Effect::BeginsAgain];
 
 /// What a fault does to the cluster's knowledge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,10 +32,6 @@ pub(crate) enum Effect {
     FailsWrites,
     /// A machine loses what it had recorded, or leaves the cluster with it.
     Forgets,
-    /// An administrator lets a node deliver without the lease.
-    Unfences,
-    /// Older data come back on a machine, and no other member has told it in time.
-    TurnsBack,
     /// One machine goes on without the others, which join it later.
     BeginsAgain,
 }
@@ -81,16 +75,6 @@ pub(crate) fn ends(number: usize) {
     FAULTS.with_borrow_mut(|faults| faults[number].until_ms = true_ms());
 }
 
-/// Gives a fault another effect, from its beginning.
-pub(crate) fn change(number: usize, effect: Effect) {
-    FAULTS.with_borrow_mut(|faults| faults[number].effect = effect);
-}
-
-/// Lets a fault that has had no effect begin now.
-pub(crate) fn begins_now(number: usize, effect: Effect) {
-    FAULTS.with_borrow_mut(|faults| faults[number] = Struck { effect, from_ms: true_ms(), ..faults[number] });
-}
-
 /// Lets a fault last until `status` has shown each of these machines as a member that is well.
 pub(crate) fn ends_when_healed(number: usize, hosts: &[Host]) {
     hosts.iter().for_each(|host| host.is_ailing.set(true));
@@ -117,6 +101,12 @@ pub(crate) fn is_disturbed_since(since_ms: u64, but: &[usize]) -> bool {
     since(since_ms).iter().any(|one| one.effect.disturbs() && !but.contains(&one.number))
 }
 
+/// The machines that have lost data or leave the cluster, and are not well again. The faults in `but` do not count.
+pub(crate) fn lacking_data(but: &[usize]) -> BTreeSet<usize> {
+    let is_meant = |one: &Struck| matches!(one.effect, Effect::Forgets | Effect::Leaves) && !but.contains(&one.number);
+    since(u64::MAX).into_iter().filter(is_meant).map(|one| one.host).collect()
+}
+
 pub(super) fn since(since_ms: u64) -> Vec<Struck> {
     FAULTS.with_borrow(|faults| faults.iter().filter(|one| one.until_ms >= since_ms).copied().collect())
 }
@@ -132,13 +122,9 @@ impl Message {
         faults
     }
 
-    pub(crate) fn is_reached_by(&self, effects: &[Effect], since_ms: u64) -> bool {
-        self.faults().iter().any(|fault| effects.contains(&fault.effect) && fault.until_ms >= since_ms)
-    }
-
-    /// How many of its faults have met a machine, or brought old data.
+    /// How many of its faults have met a machine.
     pub(crate) fn faults_on(&self, host: usize) -> usize {
-        self.faults().iter().filter(|fault| fault.is_on(host) || fault.effect == Effect::TurnsBack).count()
+        self.faults().iter().filter(|fault| fault.is_on(host)).count()
     }
 }
 

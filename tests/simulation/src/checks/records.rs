@@ -9,12 +9,14 @@ use posthouse_proto::v1;
 use posthouse_runtime::clock::rfc3339;
 use posthouse_simulated_machine::{now_ms, true_ms};
 
-use super::reach::{self, Effect, OLD_DATA};
-use crate::faults::Kind;
+use super::claims::{Check, fail};
+use super::reach::{self, Effect, Struck};
+use super::rights;
+use crate::faults::kinds::Kind;
 use crate::host::{Host, Identity};
-use crate::journal::{count, excuse, fail};
+use crate::journal::count;
 use crate::outside::administrator::{Error, admin};
-use crate::outside::{DEFAULT_PORT, devices, number_in};
+use crate::outside::{Connector, DEFAULT_PORT, devices, number_in};
 use crate::world::{Stage, World, sleep};
 
 /// A device that may not relay.
@@ -102,8 +104,11 @@ pub(super) fn on_reply_to_stranger(host: usize, reply: &str) {
 pub(crate) async fn refuse_and_search(world: &'static World) {
     WORLD.set(Some(world));
     for (number, host) in world.nodes().iter().cycle().enumerate().take_while(|_| world.stage.get() != Stage::Calm) {
-        ATTEMPTS.set(ATTEMPTS.get() + 1);
-        world.outside_at(STRANGER, devices::ask_to_relay(SocketAddr::new(host.machine.ip(), DEFAULT_PORT)));
+        for port in [DEFAULT_PORT, Connector::ALL[number % Connector::ALL.len()].port()] {
+            ATTEMPTS.set(ATTEMPTS.get() + 1);
+            let ask = devices::ask_to_relay(SocketAddr::new(host.machine.ip(), port));
+            world.outside_at(STRANGER, async move { ask.await.inspect(|reply| rights::on_reply_to_stranger(reply)) });
+        }
         let (request, began_ms) =
             (v1::ListRefusalsRequest { session_id: format!("<{number}@search>"), ..Default::default() }, true_ms());
         let process = host.machine.process();
@@ -117,13 +122,13 @@ pub(crate) async fn refuse_and_search(world: &'static World) {
     }
 }
 
-/// The check *harmless*, for the time that a `250` takes. All other checks hold, too, because these faults excuse nothing.
+/// The check *harmless*, for the time that a `250` takes. All other checks hold, too, because these faults have no effect on mail.
 pub(crate) async fn harmless(world: &World, host: &Host, lasts_ms: u64) {
     if world.plan.is_story_alone {
         sleep(lasts_ms / 2).await;
         let began_ms = true_ms();
         if !devices::is_accepted_by(world, host).await || true_ms() > began_ms + 300 {
-            fail("harmless", None, &format!("{} accepts no message in time while its journals fail", host.name));
+            fail(Check::Harmless, None, &format!("{} accepts no message in time while its journals fail", host.name));
         }
     }
 }
@@ -157,7 +162,11 @@ pub(crate) async fn after_calm(world: &'static World, status: &v1::ClusterStatus
         }
         if true_ms() > deadline_ms {
             let (some, all) = (answers.len(), members.len());
-            fail("same", None, &format!("{some} of {all} members have fetched everything; they differ in {unlike:?}"));
+            return fail(
+                Check::Same,
+                None,
+                &format!("{some} of {all} members have fetched everything; they differ in {unlike:?}"),
+            );
         }
         sleep(5_000).await;
     }
@@ -196,7 +205,7 @@ async fn ask(world: &World, host: &Host) -> Result<(Answer, Gaps), Error> {
         .map(|one| Fact::Refused(one.session_id));
     for fact in refusals.chain(audited.actions.iter().filter_map(|one| number_in(&one.filter)).map(Fact::Searched)) {
         if let Some(fact) = answer.facts.replace(fact) {
-            fail("once", None, &format!("{} lists {fact:?} twice", host.name));
+            fail(Check::Once, None, &format!("{} lists {fact:?} twice", host.name));
         }
     }
     answer.devices = of_devices(world, host, false).await?;
@@ -246,38 +255,33 @@ fn complete(world: &World, host: &Host, answer: &Answer, gaps: &Gaps) {
             |effects: &[Effect]| faults.iter().any(|one| one.is_on(event.host) && effects.contains(&one.effect));
         if gaps.iter().filter(is_of_node).any(|gap| gap.from <= to && (gap.to.is_empty() || gap.to >= from)) {
             count("records missing in a named gap", 1);
-        } else if has_wrong_clock(&event, gaps.iter().filter(is_of_node).any(|gap| gap.cause == "removed")) {
-            excuse("a wrong clock has moved a record or a gap");
-        } else if event.is_removed
-            || gaps.iter().filter(is_of_node).any(|gap| gap.cause == "removed" && gap.to < to)
-                && is_after(&[Effect::Forgets, Effect::Leaves, Effect::BeginsAgain])
-        {
-            excuse("a node has recorded something after its removal");
-        } else if is_after(&OLD_DATA)
-            && (!world.plan.is_story_alone
-                || event.host == world.plan.nodes
-                || world.plan.count(Kind::OldDirectory) > 2)
-        {
-            excuse("old data or a clone have taken records that no other node knew");
-        } else {
-            fail("complete", None, &format!("{} lacks {event:?} of {to}, and names only {gaps:?}", host.name));
+            continue;
+        }
+        let removals = || gaps.iter().filter(is_of_node).filter(|gap| gap.cause == "removed");
+        // records.md: a wrong clock moves records and gaps.
+        let may_have_moved = has_wrong_clock(&event, removals().next().is_some());
+        // journal.md: what a node records after its removal reaches no member.
+        let has_left = is_after(&[Effect::Forgets, Effect::Leaves, Effect::BeginsAgain]);
+        let is_after_removal = event.is_removed || has_left && removals().any(|gap| gap.to < to);
+        if !may_have_moved && !is_after_removal {
+            fail(Check::Complete, None, &format!("{} lacks {event:?} of {to}, and names only {gaps:?}", host.name));
         }
     }
     // A spool brings the tracking of an earlier cluster, and not its counts.
     for (number, status) in answer.statuses.iter().filter(|(number, _)| answer.counts.contains_key(number)) {
         let message = super::message(*number);
-        if deliveries(*number) > 0
-            && message.records.is_empty()
-            && message.faults().is_empty()
-            && world.plan.count(Kind::ClockJumps) == 0
-        {
+        if deliveries(*number) > 0 && message.records.is_empty() && message.faults().is_empty() && !sets_clocks(world) {
             let lacks_end = gaps[0].is_empty() && matches!(status.as_str(), "queued" | "deferred" | "unknown");
             if lacks_end
                 || gaps[1].is_empty()
                     && status == "delivered"
                     && answer.counts.get(number).is_none_or(|counts| counts.1 == 0)
             {
-                fail("complete", Some(*number), &format!("has arrived, and {} lacks that end: {status}", host.name));
+                fail(
+                    Check::Complete,
+                    Some(*number),
+                    &format!("has arrived, and {} lacks that end: {status}", host.name),
+                );
             }
         }
     }
@@ -285,7 +289,16 @@ fn complete(world: &World, host: &Host, answer: &Answer, gaps: &Gaps) {
 
 /// Whether a wrong clock has given the time of an event or of its gap. Any node may have noted the time of a removal.
 fn has_wrong_clock(event: &Event, has_removal: bool) -> bool {
-    reach::since(0).iter().any(|fault| fault.effect == Effect::SetsClock && (fault.host == event.host || has_removal))
+    let is_dated_by_another_clock = match event.fact {
+        Fact::Tracked(number) | Fact::Counted(number) => super::message(number).dated_ms > Some(event.clock_ms.1),
+        Fact::Refused(_) | Fact::Searched(_) => false,
+    };
+    let is_wrong = |fault: &Struck| fault.effect == Effect::SetsClock && (fault.host == event.host || has_removal);
+    is_dated_by_another_clock || reach::since(0).iter().any(is_wrong)
+}
+
+fn sets_clocks(world: &World) -> bool {
+    [Kind::ClockJumps, Kind::ClockIsAhead, Kind::ClockIsBehind].into_iter().any(|kind| world.plan.count(kind) > 0)
 }
 
 fn deliveries(number: usize) -> u64 {
@@ -297,7 +310,7 @@ fn once(answer: &Answer) {
     for (number, (accepted, delivered)) in &answer.counts {
         if *accepted > 1 || *delivered > deliveries(*number) {
             fail(
-                "once",
+                Check::Once,
                 Some(*number),
                 &format!("counts as accepted {accepted} times, and as delivered {delivered} times"),
             );
@@ -306,7 +319,7 @@ fn once(answer: &Answer) {
     let ((sent, refused), begun) = (answer.devices, super::MESSAGES.with_borrow(Vec::len) as u64);
     if sent > begun || refused > ATTEMPTS.get() {
         fail(
-            "once",
+            Check::Once,
             None,
             &format!("the devices have {sent} messages of {begun}, and {refused} refusals of {}", ATTEMPTS.get()),
         );
@@ -319,8 +332,8 @@ async fn parts_add_up(world: &World, members: &[&Host], answer: &Answer) {
     for host in members {
         sent += of_devices(world, host, true).await.unwrap_or_default().0;
     }
-    if sent > answer.devices.0 && world.plan.count(Kind::ClockJumps) == 0 {
-        fail("once", None, &format!("the nodes alone count {sent} messages, and together {}", answer.devices.0));
+    if sent > answer.devices.0 && !sets_clocks(world) {
+        fail(Check::Once, None, &format!("the nodes alone count {sent} messages, and together {}", answer.devices.0));
     }
 }
 
@@ -330,12 +343,12 @@ fn narrow(world: &World, answer: &Answer, gaps: &Gaps) {
         return;
     }
     if let Some(gap) = gaps.iter().flatten().next().filter(|_| world.plan.count(Kind::Destroy) == 0) {
-        fail("narrow", None, &format!("a clean restart has left {gap:?}"));
+        fail(Check::Narrow, None, &format!("a clean restart has left {gap:?}"));
     }
     for event in missing(answer) {
         if !reach::since(0).iter().any(|one| one.is_on(event.host) && one.from_ms.abs_diff(event.true_ms) <= NARROW_MS)
         {
-            fail("narrow", None, &format!("{event:?} is lost, although no fault has followed within two seconds"));
+            fail(Check::Narrow, None, &format!("{event:?} is lost, although no fault has followed within two seconds"));
         }
     }
 }

@@ -1,41 +1,22 @@
 //! The checks *one* and *twice*: two nodes never deliver at the same time, and each repeated delivery has a cause that
 //! `docs/durability.md` or `docs/internals/replication.md` names.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-
 use posthouse_simulated_machine::true_ms;
 
+use super::claims::{Check, fail};
 use super::places::Record;
 use super::reach::{self, Effect, RECORDED_MS, SETTLED_MS, Struck};
 use super::{Arrival, Message, epochs, message, with_message};
 use crate::host;
-use crate::journal::{self, excuse, fail};
-
-/// The delivery lease, on a clock that is a tenth slow.
-const LEASE_MS: u64 = 3_340;
-
-thread_local! {
-    /// When each machine was last removed by force.
-    static REMOVED_MS: RefCell<BTreeMap<usize, u64>> = const { RefCell::new(BTreeMap::new()) };
-}
-
-pub(crate) fn on_forced_removal(host: usize) {
-    REMOVED_MS.with_borrow_mut(|removed| removed.insert(host, true_ms()));
-}
-
-/// Whether a node was removed by force so lately that it may still have its lease.
-fn has_last_lease(host: usize) -> bool {
-    REMOVED_MS.with_borrow(|removed| removed.get(&host).is_some_and(|at_ms| true_ms() <= at_ms + LEASE_MS))
-}
+use crate::journal;
 
 #[derive(Clone, Copy)]
 pub(super) struct Delivery {
     at_ms: u64,
     host: usize,
     replied_ms: Option<u64>,
-    /// The fault that excuses it as a repeat.
-    excused_by: Option<usize>,
+    /// The fault that has caused it, if it is a repeat.
+    caused_by: Option<usize>,
 }
 
 /// Whether the state of the sender has the epoch of its own record as current, and that of the other record as ended. A
@@ -64,17 +45,11 @@ pub(super) fn on_end_of_mail_data(number: usize, host: usize) {
     });
     let Some((_, later)) = later else { return };
     let message = message(number);
-    if message.is_reached_by(&[Effect::TurnsBack, Effect::BeginsAgain, Effect::Unfences], 0) {
-        excuse("two nodes deliver after deliver-alone, recover, restore or with old data");
-    } else if !message.released_ms.is_empty() {
-        excuse("two nodes deliver what an administrator has released from quarantine");
-    } else if !message.wants_copy && message.faults_on(host) > 0 && !super::is_story_alone() {
-        excuse("a node starts again with a disk that another node has read");
-    } else if has_last_lease(host) && !super::is_story_alone() {
-        excuse("a node that was removed by force delivers until its lease ends");
-    } else {
+    // replication.md, "Rare duplicates": a node starts again with a failed disk from which another node has read.
+    let may_have_been_read = !message.wants_copy && message.faults_on(host) > 0 && !super::is_story_alone();
+    if !may_have_been_read {
         let (name, later) = (host::name(host), host::name(later));
-        fail("one", Some(number), &format!("is sent by {name} after {later} has become its owner"));
+        fail(Check::One, Some(number), &format!("is sent by {name} after {later} has become its owner"));
     }
 }
 
@@ -83,21 +58,21 @@ pub(super) fn on_delivery(number: usize, recipient: &str, arrival: &Arrival) {
     let (cause, is_repeat) = with_message(number, |message| {
         let place = message.recipients.iter().position(|one| one.address == recipient).expect("it was accepted");
         let cause = cause(message, &message.recipients[place].deliveries, arrival.host);
-        let (at_ms, excused_by) = (true_ms(), cause.and_then(|(_, fault)| fault));
+        let (at_ms, caused_by) = (true_ms(), cause.and_then(|(_, fault)| fault));
         let (replied_ms, deliveries) =
             (arrival.reply_after_ms.map(|ms| at_ms + ms), &mut message.recipients[place].deliveries);
-        deliveries.push(Delivery { at_ms, host: arrival.host, replied_ms, excused_by });
+        deliveries.push(Delivery { at_ms, host: arrival.host, replied_ms, caused_by });
         (cause, deliveries.len() > 1)
     });
     match cause {
         _ if !is_repeat => journal::count("recipients delivered", 1),
-        Some((row, _)) => excuse(&format!("twice, because {row}")),
-        None => fail("twice", Some(number), &format!("arrives again for {recipient}, and no fault explains it")),
+        Some((row, _)) => journal::count(format!("duplicates, because {row}"), 1),
+        None => fail(Check::Twice, Some(number), &format!("arrives again for {recipient}, and no fault explains it")),
     }
 }
 
 /// The documented cause by which `host` may repeat the last of these deliveries, and the fault. Each fault
-/// excuses one repeat.
+/// causes one repeat at most.
 fn cause(message: &Message, deliveries: &[Delivery], host: usize) -> Option<(&'static str, Option<usize>)> {
     if deliveries.last()?.replied_ms.is_none() {
         return Some(("the next hop did not reply", None));
@@ -105,13 +80,11 @@ fn cause(message: &Message, deliveries: &[Delivery], host: usize) -> Option<(&'s
     let (reaching, all) = (message.faults(), reach::since(message.began_ms.saturating_sub(SETTLED_MS)));
     let ends_with_one_copy = !message.wants_copy && message.recipients.len() == 1;
     let row = |fault: &Struck, first: &Delivery| {
-        let (at_ms, is_reached) = (first.at_ms, reaching.iter().any(|one| one.number == fault.number));
+        let at_ms = first.at_ms;
         let recorded_ms = first.replied_ms.unwrap_or(at_ms) + RECORDED_MS;
         let others = || all.iter().filter(|one| one.number != fault.number && one.effect.disturbs());
         let was_behind = others().any(|one| one.meets(at_ms.saturating_sub(SETTLED_MS), recorded_ms));
         Some(match fault.effect {
-            Effect::Unfences if is_reached => "a node delivered alone",
-            Effect::TurnsBack | Effect::BeginsAgain if is_reached => "old data came back",
             _ if !fault.is_on(first.host) || fault.until_ms < at_ms.saturating_sub(RECORDED_MS) => return None,
             Effect::Moves | Effect::Leaves if others().next().is_none() => return None,
             // Until its restart, the node remembers the ends that it could not record.
@@ -119,7 +92,7 @@ fn cause(message: &Message, deliveries: &[Delivery], host: usize) -> Option<(&'s
                 return None;
             }
             _ if fault.from_ms <= recorded_ms => "its node could not record the delivery",
-            Effect::Forgets | Effect::Leaves | Effect::TurnsBack | Effect::BeginsAgain
+            Effect::Forgets | Effect::Leaves | Effect::BeginsAgain
                 if reaching.iter().any(|one| one.number != fault.number) =>
             {
                 "the nodes that knew of the delivery are gone"
@@ -128,15 +101,10 @@ fn cause(message: &Message, deliveries: &[Delivery], host: usize) -> Option<(&'s
             _ => return None,
         })
     };
-    let mut unused = all.iter().filter(|fault| deliveries.iter().all(|one| one.excused_by != Some(fault.number)));
+    let mut unused = all.iter().filter(|fault| deliveries.iter().all(|one| one.caused_by != Some(fault.number)));
     let found =
         unused.find_map(|fault| deliveries.iter().find_map(|first| Some((row(fault, first)?, Some(fault.number)))));
     let resent_ms = message.order.and_then(|order| order.resent_ms()).filter(|_| !super::is_story_alone());
     let is_interrupted = |at_ms: u64| reaching.iter().any(|one| one.until_ms >= at_ms.saturating_sub(SETTLED_MS));
-    // Each release gives the message one more record.
-    let since = |at_ms: &u64| deliveries.iter().filter(|one| one.at_ms >= *at_ms).count();
-    let is_released = message.released_ms.first().is_some_and(|at_ms| since(at_ms) <= message.released_ms.len());
-    found
-        .or_else(|| resent_ms.is_some_and(is_interrupted).then_some(("a resend was interrupted", None)))
-        .or_else(|| is_released.then_some(("an administrator released it from quarantine", None)))
+    found.or_else(|| resent_ms.is_some_and(is_interrupted).then_some(("a resend was interrupted", None)))
 }

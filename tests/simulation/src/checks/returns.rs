@@ -1,5 +1,4 @@
-//! Older data that come back on a machine: the checks *noticed* and *unmoved*. Such data excuse something only if no
-//! other member has told the node in time, or the data of another machine have gone back too.
+//! Older data that come back on a machine: the checks *noticed* and *unmoved*.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -8,9 +7,10 @@ use std::fs;
 use posthouse_simulated_machine::true_ms;
 use serde::Deserialize;
 
-use super::reach::{self, Effect, SETTLED_MS};
+use super::claims::{Check, fail};
+use super::reach::{self, SETTLED_MS};
 use crate::host::Host;
-use crate::journal::{self, fail};
+use crate::journal;
 use crate::world::{World, sleep};
 
 /// A node that reaches another member has marked its stores this long after its start.
@@ -23,8 +23,6 @@ const WATCH_MS: u64 = 2_000;
 thread_local! {
     /// The machines on which older data have ever come back.
     static SUSPECTS: RefCell<BTreeSet<usize>> = const { RefCell::new(BTreeSet::new()) };
-    /// The faults that were such a return.
-    static RETURNS: RefCell<BTreeSet<usize>> = const { RefCell::new(BTreeSet::new()) };
 }
 
 #[derive(Deserialize)]
@@ -42,14 +40,15 @@ pub(crate) fn suspect(host: &Host) {
     SUSPECTS.with_borrow_mut(|suspects| suspects.insert(host.number));
 }
 
+pub(super) fn is_suspect(host: usize) -> bool {
+    SUSPECTS.with_borrow(|suspects| suspects.contains(&host))
+}
+
 /// The check *unmoved*: no kill, power cut or new disk counts as data that have gone back.
 pub(crate) async fn watch(world: &'static World) {
     loop {
-        let is_suspect = |host: &&Host| SUSPECTS.with_borrow(|suspects| suspects.contains(&host.number));
-        if let Some(host) =
-            world.nodes().iter().filter(|host| !is_suspect(host)).find(|host| noticed_ms(host).is_some())
-        {
-            fail("unmoved", None, &format!("the data of {} count as gone back, and no fault did that", host.name));
+        if let Some(host) = world.nodes().iter().find(|host| !is_suspect(host.number) && noticed_ms(host).is_some()) {
+            fail(Check::Unmoved, None, &format!("the data of {} count as gone back, and no fault did that", host.name));
         }
         sleep(WATCH_MS).await;
     }
@@ -59,7 +58,6 @@ pub(crate) async fn watch(world: &'static World) {
 /// node has made since then, long enough ago for each member to know of them.
 pub(crate) fn on_return(world: &'static World, host: &'static Host, own: usize, lost_since_ms: Option<u64>) {
     suspect(host);
-    RETURNS.with_borrow_mut(|returns| returns.insert(own));
     let (before, began_ms) = (noticed_ms(host), true_ms());
     world.spawn(async move {
         while noticed_ms(host) == before {
@@ -69,10 +67,6 @@ pub(crate) fn on_return(world: &'static World, host: &'static Host, own: usize, 
             sleep(POLL_MS).await;
         }
         journal::count("older data that were noticed at once", 1);
-        let is_return = |number| RETURNS.with_borrow(|returns| returns.contains(&number));
-        if !reach::since(began_ms).iter().any(|other| other.number != own && is_return(other.number)) {
-            reach::change(own, Effect::Forgets);
-        }
     });
 }
 
@@ -81,20 +75,10 @@ fn check_noticed(world: &World, host: &Host, own: usize, lost_since_ms: Option<u
     let is_calm = |since_ms: u64| !reach::is_disturbed_since(since_ms.saturating_sub(SETTLED_MS), &[own]);
     if world.plan.nodes > 1 && lost_since_ms.is_some_and(is_calm) {
         fail(
-            "noticed",
+            Check::Noticed,
             None,
             &format!("{} has older data and reaches another member, and goes on with them", host.name),
         );
     }
     journal::count("older data that were not noticed at once", 1);
-}
-
-/// Whether older data have come back on this machine since then, and another fault may have kept the other members from
-/// serving in its place.
-pub(super) fn may_be_unnoticed(host: usize, since_ms: u64) -> bool {
-    let mut faults = reach::since(since_ms).into_iter().filter(|fault| fault.host == host);
-    faults.any(|fault| {
-        let is_return = RETURNS.with_borrow(|returns| returns.contains(&fault.number));
-        fault.effect == Effect::TurnsBack || is_return && reach::is_disturbed_since(fault.from_ms, &[fault.number])
-    })
 }

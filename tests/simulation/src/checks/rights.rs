@@ -1,4 +1,5 @@
-//! The check *rights*: a node that has refused a withdrawn address never relays for it again.
+//! The checks *rights*, *restored* and *stranger*: a node relays neither for a withdrawn address that it has refused, nor for an
+//! address that was never allowed.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -6,10 +7,10 @@ use std::net::IpAddr;
 
 use posthouse_simulated_machine::true_ms;
 
-use super::reach::{self, Effect};
+use super::claims::{Check, fail};
 use super::returns;
 use crate::host;
-use crate::journal::{self, excuse, fail};
+use crate::journal;
 
 thread_local! {
     /// When each machine first refused each device.
@@ -28,10 +29,15 @@ pub(crate) fn on_reply(host: usize, device: IpAddr, began_ms: u64, reply: &str) 
         REFUSED_MS.with_borrow_mut(|refused| _ = refused.entry((host, device)).or_insert_with(true_ms));
     }
     let refused_ms = REFUSED_MS.with_borrow(|refused| refused.get(&(host, device)).copied());
-    if let Some(refused_ms) = refused_ms.filter(|at_ms| reply.starts_with("250") && *at_ms < began_ms) {
-        if !reach::any_since(refused_ms, &[Effect::BeginsAgain]) && !returns::may_be_unnoticed(host, refused_ms) {
-            fail("rights", None, &format!("{} relays again for a range that it had refused", host::name(host)));
-        }
-        excuse("old data bring a right back");
+    if reply.starts_with("250") && refused_ms.is_some_and(|at_ms| at_ms < began_ms) {
+        let check = if returns::is_suspect(host) { Check::Restored } else { Check::Rights };
+        fail(check, None, &format!("{} relays again for a range that it had refused", host::name(host)));
+    }
+}
+
+/// The reply to `RCPT TO` of a device that was never allowed to relay.
+pub(crate) fn on_reply_to_stranger(reply: &str) {
+    if reply.starts_with('2') {
+        fail(Check::Stranger, None, &format!("a device without the right to relay gets {}", reply.trim()));
     }
 }

@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use posthouse_proto::v1;
 use posthouse_simulated_machine::true_ms;
 
+use super::claims::{Check, fail};
 use super::places::is_recent;
-use super::reach::{self, Effect, OLD_DATA, SETTLED_MS};
+use super::reach::{self, Effect, SETTLED_MS};
 use super::{Message, epochs, message, messages, single};
 use crate::host::{Host, Identity};
-use crate::journal::{self, excuse, fail};
+use crate::journal;
 use crate::outside::{administrator, devices};
 use crate::world::{World, sleep};
 
@@ -47,7 +48,6 @@ pub(crate) enum Signal {
 #[derive(Clone)]
 struct Loss {
     number: usize,
-    cluster_id: String,
     first_ms: u64,
     second_ms: u64,
 }
@@ -57,10 +57,6 @@ thread_local! {
     /// When `status` last told of a loss.
     static TOLD_MS: Cell<u64> = const { Cell::new(0) };
     static PROBED_MS: Cell<u64> = const { Cell::new(0) };
-    /// When all members last had the same state. States that have diverged stay so.
-    static AGREED_MS: Cell<u64> = const { Cell::new(0) };
-    /// The cluster of the last status.
-    static CLUSTER_ID: RefCell<String> = const { RefCell::new(String::new()) };
     /// The machines that the cluster was rebuilt without, and the identities that they had.
     static SHUT_OUT: RefCell<Vec<(usize, Identity)>> = const { RefCell::new(Vec::new()) };
 }
@@ -89,11 +85,10 @@ pub(crate) fn is_member(host: &Host, status: &v1::ClusterStatusReply) -> bool {
 
 /// Judges each status of a cluster with a quorum.
 pub(crate) fn on_status(world: &'static World, status: &v1::ClusterStatusReply, asked_ms: u64) {
-    check_states(status, asked_ms);
+    check_states(status);
     single::on_status(status);
     // After a restore a machine may get its old id again.
     SHUT_OUT.with_borrow_mut(|ended| ended.retain(|(host, _)| !is_member(&world.hosts[*host], status)));
-    CLUSTER_ID.set(status.cluster_id.clone());
     if status.mail_risks.iter().any(|risk| risk.kind == LOST_DISK) {
         loss_is_told();
     }
@@ -101,8 +96,8 @@ pub(crate) fn on_status(world: &'static World, status: &v1::ClusterStatusReply, 
         return;
     }
     journal::count("signals: status --strict says healthy", 1);
-    if let Some(number) = untold_loss(status, asked_ms) {
-        fail("told", Some(number), "is lost with two disks, and status --strict says healthy");
+    if let Some(number) = untold_loss(asked_ms) {
+        fail(Check::Told, Some(number), "is lost with two disks, and status --strict says healthy");
     }
     check_copies(world, status, asked_ms);
     if true_ms() > PROBED_MS.get() + PROBE_PAUSE_MS
@@ -114,26 +109,12 @@ pub(crate) fn on_status(world: &'static World, status: &v1::ClusterStatusReply, 
 }
 
 /// A part of the check *truth*: the same log gives the same state.
-fn check_states(status: &v1::ClusterStatusReply, asked_ms: u64) {
+fn check_states(status: &v1::ClusterStatusReply) {
     let answering = || status.members.iter().filter(|member| member.reachable && !member.digest.is_empty());
     let differs =
         |one: &&v1::Member| answering().any(|other| other.applied == one.applied && other.digest != one.digest);
-    match answering().find(differs) {
-        Some(_) if status.healthy => fail("truth", None, "the members have different states, and status says healthy"),
-        Some(_) if reach::any_since(asked_ms.saturating_sub(SETTLED_MS), &OLD_DATA) => {
-            excuse("old data have another state")
-        }
-        Some(_) if reach::any_since(AGREED_MS.get(), &OLD_DATA) => {
-            excuse("old data have divided the states for good, and status says so; the run ends");
-            journal::finish(None)
-        }
-        Some(one) => {
-            fail("truth", None, &format!("{} has another state than a member with the same revision", one.name))
-        }
-        None if status.members.iter().all(|one| one.reachable && one.applied == status.members[0].applied) => {
-            AGREED_MS.set(asked_ms)
-        }
-        None => {}
+    if let Some(one) = answering().find(differs) {
+        fail(Check::Truth, None, &format!("{} has another state than a member with the same revision", one.name));
     }
 }
 
@@ -145,12 +126,9 @@ fn check_copies(world: &World, status: &v1::ClusterStatusReply, asked_ms: u64) {
         if status.members.len() < 2 || holder == world.plan.nodes || !is_member(host, status) {
             continue;
         }
-        match unknowable(message, asked_ms) {
-            Some(why) => excuse(&format!("healthy, because {why}")),
-            None => {
-                let what = format!("has its only place on {}, and status --strict says healthy", host.name);
-                fail("healthy", Some(message.number), &what)
-            }
+        if !is_unknowable(message, asked_ms) {
+            let what = format!("has its only place on {}, and status --strict says healthy", host.name);
+            fail(Check::Healthy, Some(message.number), &what);
         }
     }
 }
@@ -168,20 +146,14 @@ async fn check_accepting(world: &'static World, cluster_id: String, asked_ms: u6
     }
     let since_ms = asked_ms.saturating_sub(NOTICED_MS);
     if !reach::is_disturbed_since(since_ms, &[]) && !reach::any_since(since_ms, &[Effect::Uncopies]) {
-        fail("healthy", None, "no node accepts a message, and status --strict says healthy");
+        fail(Check::Healthy, None, "no node accepts a message, and status --strict says healthy");
     }
-    excuse("healthy, because a fault came after the answer");
 }
 
-/// Why no node could know at `asked_ms` that a message has one place.
-fn unknowable(message: &Message, asked_ms: u64) -> Option<&'static str> {
-    if message.struck_ms >= Some(asked_ms) {
-        Some("a fault came after the answer")
-    } else if message.records.values().any(|record| record.is_damaged) {
-        Some("damage is not noticed before the next read")
-    } else {
-        None
-    }
+/// Whether no node could know at `asked_ms` that a message has one place: the fault came after the answer, or it is
+/// damage, which the next check at rest finds (durability.md).
+fn is_unknowable(message: &Message, asked_ms: u64) -> bool {
+    message.struck_ms >= Some(asked_ms) || message.records.values().any(|record| record.is_damaged)
 }
 
 /// The messages that have two places.
@@ -189,35 +161,23 @@ pub(crate) fn copied() -> BTreeSet<usize> {
     messages().iter().filter(|message| message.holders().len() > 1).map(|message| message.number).collect()
 }
 
-/// The check *paced*: a signal that was asked for at `asked_ms` has let `host` or its disk go. `limit` names why the
-/// signal says nothing about a message.
-pub(crate) fn before_step(
-    host: &Host,
-    signal: Signal,
-    asked_ms: u64,
-    limit: impl Fn(&Message) -> Option<&'static str>,
-) {
+/// The check *paced*: a signal that was asked for at `asked_ms` has let `host` or its disk go. `is_covered` can say that
+/// the signal does not speak for a message.
+pub(crate) fn before_step(host: &Host, signal: Signal, asked_ms: u64, is_covered: impl Fn(&Message) -> bool) {
     journal::count(format!("signals: {signal:?} says go on"), 1);
     for message in messages().iter().filter(|message| message.holders() == BTreeSet::from([host.number])) {
+        let is_spoken_for = match signal {
+            // The node is drained, so these signals speak for all its messages.
+            Signal::Removal | Signal::SafeToDestroy => true,
+            // maintenance.md: only `safe-to-destroy` speaks for a message that waits in quarantine.
+            Signal::Ready | Signal::OkToStop if message.records.values().any(|record| record.is_parked) => false,
+            _ => message.is_older_than(asked_ms) && message.wants_copy && is_covered(message),
+        };
         // A queue that has moved was read.
         let may_be_unread = signal != Signal::Removal || is_recent(message.struck_ms);
-        let why = match signal {
-            _ if message.is_reached_by(&OLD_DATA, 0) && signal == Signal::Removal => Some("old data came back"),
-            // The node is drained, so these signals speak for all its messages.
-            Signal::Removal | Signal::SafeToDestroy => None,
-            _ if !message.is_older_than(asked_ms) => Some("the message came after the answer"),
-            _ if !message.wants_copy => Some("the message was accepted with off"),
-            Signal::Ready | Signal::OkToStop if message.records.values().any(|record| record.is_parked) => {
-                Some("the message is in quarantine")
-            }
-            _ => limit(message),
-        };
-        match why.or_else(|| unknowable(message, asked_ms).filter(|_| may_be_unread)) {
-            Some(why) => excuse(&format!("paced, because {why}")),
-            None => {
-                let what = format!("has its last place on {}, and {signal:?} says go on", host.name);
-                fail("paced", Some(message.number), &what)
-            }
+        if is_spoken_for && !(may_be_unread && is_unknowable(message, asked_ms)) {
+            let what = format!("has its last place on {}, and {signal:?} says go on", host.name);
+            fail(Check::Paced, Some(message.number), &what);
         }
     }
 }
@@ -225,8 +185,7 @@ pub(crate) fn before_step(
 /// A disk with the last place of a message is lost. The disk with its other place was lost at `first_ms`.
 pub(super) fn on_loss(number: usize, first_ms: u64) {
     journal::count("messages lost with two disks", 1);
-    let cluster_id = CLUSTER_ID.with_borrow(Clone::clone);
-    LOSSES.with_borrow_mut(|losses| losses.push(Loss { number, cluster_id, first_ms, second_ms: true_ms() }));
+    LOSSES.with_borrow_mut(|losses| losses.push(Loss { number, first_ms, second_ms: true_ms() }));
 }
 
 /// `status` names a loss, or the administrator has accepted all.
@@ -239,21 +198,12 @@ pub(super) fn was_loss_told_since(since_ms: u64) -> bool {
 }
 
 /// The check *told*: a message that was lost before `asked_ms`, of which no status has told.
-pub(crate) fn untold_loss(status: &v1::ClusterStatusReply, asked_ms: u64) -> Option<usize> {
+pub(crate) fn untold_loss(asked_ms: u64) -> Option<usize> {
     let losses: Vec<Loss> =
         LOSSES.with_borrow_mut(|losses| losses.extract_if(.., |loss| loss.second_ms < asked_ms).collect());
     let mut untold = losses.into_iter().filter(|loss| {
         let message = message(loss.number);
-        if TOLD_MS.get() >= loss.first_ms || message.owed().is_empty() || !message.holders().is_empty() {
-            return false;
-        }
-        let is_forgotten = loss.cluster_id != status.cluster_id
-            || reach::any_since(loss.first_ms, &[Effect::BeginsAgain])
-            || message.is_reached_by(&OLD_DATA, 0);
-        if is_forgotten {
-            excuse("a loss is not told after recover, restore, in a new cluster or with old data");
-        }
-        !is_forgotten
+        TOLD_MS.get() < loss.first_ms && !message.owed().is_empty() && message.holders().is_empty()
     });
     untold.next().map(|loss| loss.number)
 }
@@ -265,7 +215,11 @@ pub(crate) async fn after_return(world: &'static World, host: &Host, former: Ide
     sleep(RETURNED_MS).await;
     let is_unchanged = || host.identity().as_ref() == Some(&former) && !reach::is_disturbed_since(since_ms, &own);
     if is_unchanged() && devices::is_accepted_by(world, host).await && is_unchanged() {
-        fail("replaced", None, &format!("{} was replaced, and still accepts mail 30 s after its return", host.name));
+        fail(
+            Check::Replaced,
+            None,
+            &format!("{} was replaced, and still accepts mail 30 s after its return", host.name),
+        );
     }
 }
 
@@ -274,14 +228,14 @@ pub(crate) async fn while_busy(world: &'static World, lasts_ms: u64) {
     let since_ms = true_ms();
     sleep(lasts_ms.saturating_sub(NOTICED_MS)).await;
     if let Err(error) = administrator::status(world).await {
-        fail("borne", None, &format!("on a busy datastore {error}"));
+        fail(Check::Borne, None, &format!("on a busy datastore {error}"));
     }
     for host in &world.nodes()[1..] {
         if epochs::has_begun_since(host.number, since_ms) {
-            fail("borne", None, &format!("{} runs on a busy datastore, and was taken over", host.name));
+            fail(Check::Borne, None, &format!("{} runs on a busy datastore, and was taken over", host.name));
         }
         if !devices::is_accepted_by(world, host).await {
-            fail("borne", None, &format!("{} refuses mail on a busy datastore", host.name));
+            fail(Check::Borne, None, &format!("{} refuses mail on a busy datastore", host.name));
         }
     }
 }
@@ -303,6 +257,10 @@ pub(crate) async fn after_silence(world: &'static World, host: &Host, own: usize
         && !waiting.iter().any(|message| has_moved(message.number))
         && !reach::is_disturbed_since(since_ms.saturating_sub(SETTLED_MS), &[own])
     {
-        fail("prompt", Some(first.number), &format!("is not taken over {time_max_ms} ms after {} was lost", host.name));
+        fail(
+            Check::Prompt,
+            Some(first.number),
+            &format!("is not taken over {time_max_ms} ms after {} was lost", host.name),
+        );
     }
 }

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use posthouse_proto::v1;
 use posthouse_simulated_machine::true_ms;
 
-use super::reach::{self, Effect, OLD_DATA};
+use super::claims::{Check, fail};
+use super::reach::{self, Effect};
 use crate::host::Host;
-use crate::journal::{excuse, fail};
 use crate::world::{World, sleep};
 
 const INTERVAL_MS: u64 = 1_000;
@@ -19,7 +19,6 @@ const FOUNDING_MS: u64 = 5_000;
 struct Removal {
     cluster_id: String,
     revision: u64,
-    at_ms: u64,
 }
 
 thread_local! {
@@ -28,7 +27,7 @@ thread_local! {
 }
 
 pub(crate) fn removed(host: &Host, cluster_id: String, revision: u64) {
-    KEPT_OUT.with_borrow_mut(|out| out.insert(host.name.clone(), Removal { cluster_id, revision, at_ms: true_ms() }));
+    KEPT_OUT.with_borrow_mut(|out| out.insert(host.name.clone(), Removal { cluster_id, revision }));
 }
 
 /// The administrator lets a machine in.
@@ -38,11 +37,9 @@ pub(crate) fn allowed(host: &Host) {
 
 pub(super) fn on_status(status: &v1::ClusterStatusReply) {
     for v1::Member { name, .. } in &status.members {
-        let is_over = |one: &&Removal| one.cluster_id == status.cluster_id && one.revision <= status.revision;
-        match KEPT_OUT.with_borrow(|out| out.get(name).filter(is_over).map(|one| one.at_ms)) {
-            Some(at_ms) if reach::any_since(at_ms, &OLD_DATA) => excuse("old data undo a removal"),
-            Some(_) => fail("single", None, &format!("{name} was removed, and has joined by itself")),
-            None => {}
+        let is_over = |one: &Removal| one.cluster_id == status.cluster_id && one.revision <= status.revision;
+        if KEPT_OUT.with_borrow(|out| out.get(name).is_some_and(is_over)) {
+            fail(Check::Single, None, &format!("{name} was removed, and has joined by itself"));
         }
     }
 }
@@ -54,11 +51,11 @@ pub(crate) async fn watch(world: &'static World) {
         let clusters: BTreeSet<String> =
             world.nodes().iter().filter_map(Host::identity).map(|identity| identity.cluster_id).collect();
         let since_ms = true_ms().saturating_sub(FOUNDING_MS);
-        if clusters.len() > 1 && !clusters.is_subset(&known) && !reach::any_since(since_ms, &[Effect::BeginsAgain]) {
-            if world.nodes().iter().all(|host| host.returned_ms.get().is_none_or(|at_ms| at_ms < since_ms)) {
-                fail("single", None, "there is a second cluster");
-            }
-            excuse("a volume returns while a cluster forms");
+        // join.md: the first founder creates a cluster when it finds all nodes empty. A volume may come after their answers.
+        let has_returned = |host: &Host| host.returned_ms.get().is_some_and(|at_ms| at_ms >= since_ms);
+        let may_be_new = world.nodes().iter().any(has_returned) || reach::any_since(since_ms, &[Effect::BeginsAgain]);
+        if clusters.len() > 1 && !clusters.is_subset(&known) && !may_be_new {
+            fail(Check::Single, None, "there is a second cluster");
         }
         known.extend(clusters);
         sleep(INTERVAL_MS).await;

@@ -2,7 +2,7 @@
 
 use posthouse_proto::v1;
 
-use crate::journal::fail;
+use super::claims::{Check, fail};
 use crate::outside::administrator;
 use crate::world::{World, sleep};
 
@@ -15,18 +15,21 @@ pub(crate) const TOLD_WITHIN_MS: u64 = 90_000;
 /// The checks in their story: mail has flowed until now, and the next hop takes nothing from now on.
 pub(crate) async fn while_stalled(world: &'static World) {
     if let Some(risk) = risks(world).await.iter().find(|risk| risk.kind != "unproved") {
-        fail("quiet", None, &format!("mail flows, and status says: {}", risk.summary));
+        fail(Check::Quiet, None, &format!("mail flows, and status says: {}", risk.summary));
     }
     sleep(TOLD_WITHIN_MS).await;
     if !risks(world).await.iter().any(|risk| risk.kind == WAITS) {
-        fail("stalled", None, "no mail leaves, and status does not say that it waits");
+        fail(Check::Stalled, None, "no mail leaves, and status does not say that it waits");
     }
 }
 
 async fn risks(world: &'static World) -> Vec<v1::MailRisk> {
     match administrator::status(world).await {
         Ok((_, status)) => status.mail_risks,
-        Err(error) => fail("stalled", None, &format!("only the next hop has a fault, and {error}")),
+        Err(error) => {
+            fail(Check::Stalled, None, &format!("only the next hop has a fault, and {error}"));
+            Vec::new()
+        }
     }
 }
 

@@ -1,29 +1,23 @@
 //! Faults of processes, disks, links, clocks, devices and next hops.
 
-use std::path::PathBuf;
-use std::slice;
-
 use posthouse_simulated_database::stored::{self, Damage};
 use posthouse_simulated_machine::drive::{Drive, Health};
 use posthouse_simulated_machine::{lock, net, true_ms};
 
-use super::{FOR_GOOD, Kind, Miss, Strike, procedures};
-use crate::checks::places::{self, Part};
-use crate::checks::reach::{self, Effect};
-use crate::checks::{self, records, returns, signals, verdict};
+use super::kinds::Class;
+use super::{DAY_MS, FOR_GOOD, Kind, Miss, Strike, model, procedures};
+use crate::checks::places::{self, Part, StoredPart};
+use crate::checks::{self, records, returns, signals, spare, verdict};
 use crate::host::Host;
 use crate::outside::FLOODER;
 use crate::outside::devices::{self, Mail};
 use crate::outside::next_hop::{self, LATER, Mood};
 use crate::world::sleep;
 
-const DAY_MS: i64 = 86_400_000;
 const BURST_MESSAGES: usize = 12;
 /// The slowest disk of docs/sizing.md.
 const BUSY_SYNC_MS: u64 = 300;
 const PULL_WAIT_MS: u64 = 20_000;
-/// From the stop of a machine until its node starts without its volume.
-const REBOOT_MS: u64 = 2_000;
 /// The free space of each disk when a flood begins, and what each record of a message of the flood takes of it.
 const FLOOD_FREE_BYTES: u64 = 1_100 << 20;
 const FLOOD_RECORD_BYTES: u64 = 50 << 20;
@@ -112,12 +106,7 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
         Kind::MessageRots => strike.rot(Part::Message, &[Damage::Corrupt, Damage::Changed])?,
         Kind::BadSector => strike.rot(Part::Message, &[Damage::BadSector, Damage::BadSector, Damage::FailsOnce])?,
         Kind::CopyRots => strike.rot(Part::Copy, &[Damage::Corrupt, Damage::Changed, Damage::BadSector])?,
-        Kind::FileRots => {
-            let damages = [Damage::Corrupt, Damage::Changed, Damage::Changed, Damage::BadSector];
-            places::damage_many(host, &damages, &mut strike.random)
-                .then_some(())
-                .ok_or("there is nothing to damage")?;
-        }
+        Kind::FileRots => strike.rot_many(&[Damage::Corrupt, Damage::Changed, Damage::Changed, Damage::BadSector])?,
         Kind::RecordRots => strike.rot(Part::Record, &[Damage::Corrupt, Damage::FailsOnce])?,
         Kind::JournalsFail => {
             let health = strike.random.pick(&[Health::Well, Health::Hangs, Health::SyncsHang, Health::Dead]);
@@ -136,8 +125,8 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
             host.crash();
             strike.while_down(|host| drop(std::fs::remove_dir_all(host.dir().join("records")))).await;
         }
-        Kind::OldSpool => strike.turn_back("spool").await,
-        Kind::OldDirectory => strike.turn_back("").await,
+        Kind::OldSpool => strike.turn_back("spool").await?,
+        Kind::OldDirectory => strike.turn_back("").await?,
         Kind::Clone => strike.clone_machine().await?,
         Kind::Cut => {
             let is_both_ways = strike.random.one_in(2);
@@ -154,14 +143,10 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
             strike.with_links(&[other], true, |link, is_on| link.delay_ms = u64::from(is_on) * delay_ms).await;
         }
         Kind::Reset => net::reset(host.machine.ip()),
-        Kind::ClockJumps => {
-            let by_ms = strike.random.pick(&[5_000, -5_000, 90_000, -7_200_000, 6 * DAY_MS, 9 * DAY_MS, -2 * DAY_MS]);
-            places::before_jump(host);
-            host.machine.state().wall_clock_ahead_ms += by_ms;
-            sleep(strike.lasts_ms).await;
-            places::before_jump(host);
-            host.machine.state().wall_clock_ahead_ms -= by_ms;
-        }
+        Kind::ClockJumps => strike.with_clock(&[5_000, -5_000, 90_000, -7_200_000]).await,
+        // Messages expire after five days, and failed messages are kept for seven.
+        Kind::ClockIsAhead => strike.with_clock(&[9 * DAY_MS]).await,
+        Kind::ClockIsBehind => strike.with_clock(&[-9 * DAY_MS]).await,
         Kind::ClockDrifts => {
             host.machine.state().drift = strike.random.pick(&[-100, 100]);
             sleep(strike.lasts_ms).await;
@@ -189,14 +174,7 @@ fn has_half_a_pull(host: &Host) -> bool {
         .any(|replica| replica["highest"].as_u64() > replica["head"]["position"].as_u64())
 }
 
-/// The last write that a sync of the spool has confirmed, by its own mark.
-fn synced_writes(host: &Host) -> u64 {
-    let text = std::fs::read(host.dir().join("spool/CONFIRMED")).unwrap_or_default();
-    let write = |at: usize| str::from_utf8(text.get(at..at + 20)?).ok()?.parse().ok();
-    write(0).max(write(512)).unwrap_or(0)
-}
-
-fn start(host: &Host) {
+pub(super) fn start(host: &Host) {
     if !host.is_given_up.get() {
         host.start();
     }
@@ -251,31 +229,45 @@ impl Strike {
         }
     }
 
-    fn rot(&mut self, part: Part, damages: &[Damage]) -> Result<(), Miss> {
-        let damage = self.random.pick(damages);
-        Ok(places::damage(self.host, part, damage, &mut self.random)
-            .then_some(())
-            .ok_or("there is nothing to damage")?)
+    async fn with_clock(&mut self, jumps_ms: &[i64]) {
+        let by_ms = self.random.pick(jumps_ms);
+        self.host.machine.state().wall_clock_ahead_ms += by_ms;
+        sleep(self.lasts_ms).await;
+        self.host.machine.state().wall_clock_ahead_ms -= by_ms;
     }
 
-    /// The machine starts without its volume, which is later mounted over what the node has written meanwhile.
-    async fn hide_volume(&mut self) {
-        let Self { world, host, noted, .. } = *self;
-        let (volume, former) = (PathBuf::from(format!("volume-{}", self.random.number())), host.identity());
-        host.hide(&volume);
-        sleep(REBOOT_MS).await;
-        start(host);
-        sleep(self.lasts_ms).await;
-        let (interim, returned) = (host.identity(), reach::begins(host.number, Effect::Forgets));
-        host.replace("", Some(&volume));
-        start(host);
-        reach::ends_when_healed(returned, slice::from_ref(host));
-        if let Some((former, interim)) = former.zip(interim).filter(|_| world.plan.has_secret)
-            && former.cluster_id == interim.cluster_id
-            && former.node_id < interim.node_id
-        {
-            world.spawn(signals::after_return(world, host, former, [noted, returned]));
+    /// Damages one message.
+    fn rot(&mut self, part: Part, damages: &[Damage]) -> Result<(), Miss> {
+        let targets = self.targets(&[part])?;
+        let damage = self.random.pick(damages);
+        targets[self.random.below(targets.len())].damage(self.host, damage, &mut self.random);
+        places::after_fault(self.host);
+        Ok(())
+    }
+
+    /// Damages about two thirds of the messages and copies.
+    fn rot_many(&mut self, damages: &[Damage]) -> Result<(), Miss> {
+        for target in self.targets(&[Part::Message, Part::Copy])? {
+            if !self.random.one_in(3) {
+                let damage = self.random.pick(damages);
+                target.damage(self.host, damage, &mut self.random);
+            }
         }
+        places::after_fault(self.host);
+        Ok(())
+    }
+
+    /// The parts on the machine that damage may meet, at least one.
+    fn targets(&self, parts: &[Part]) -> Result<Vec<StoredPart>, Miss> {
+        let mut targets: Vec<_> = parts.iter().flat_map(|part| places::stored_parts(self.host, *part)).collect();
+        if targets.is_empty() {
+            return Err("there is nothing to damage".to_owned());
+        }
+        if self.world.plan.has_budget() {
+            spare::note_recoveries();
+            targets.retain(|target| spare::has_spare_record(target.number, self.host.number, target.id));
+        }
+        if targets.is_empty() { Err(model::hold_back(Class::Loss)) } else { Ok(targets) }
     }
 
     /// One device sends messages that wait, and all disks fill up with them.
@@ -296,42 +288,6 @@ impl Strike {
             }
         }
         world.nodes().iter().for_each(|host| host.machine.state().drive.free_bytes = None);
-        Ok(())
-    }
-
-    /// Puts a copy back that was made when the fault began.
-    async fn turn_back(&mut self, part: &str) {
-        let copy = PathBuf::from(format!("copy-{}", self.random.number()));
-        let Self { world, host, noted, lasts_ms, .. } = *self;
-        let (copied_ms, copied_writes) = (true_ms(), synced_writes(host));
-        host.copy(part, &copy);
-        reach::change(noted, Effect::Nothing);
-        sleep(lasts_ms.saturating_sub(returns::MARKED_MS)).await;
-        let has_written = synced_writes(host) > copied_writes;
-        sleep(lasts_ms.min(returns::MARKED_MS)).await;
-        if !host.is_given_up.get() {
-            reach::begins_now(noted, Effect::TurnsBack);
-            host.replace(part, Some(&copy));
-            host.start();
-            returns::on_return(world, host, noted, has_written.then_some(copied_ms));
-        }
-    }
-
-    /// A copy of the machine runs beside it under another address, and is then deleted.
-    async fn clone_machine(&mut self) -> Result<(), Miss> {
-        let spare = &self.world.hosts[self.world.plan.nodes];
-        if spare.dir().exists() || self.host.identity().is_none() {
-            return Err("there is a clone already, or no member".to_owned());
-        }
-        let noted = reach::begins(spare.number, Effect::TurnsBack);
-        let copy = PathBuf::from(format!("copy-{}", self.random.number()));
-        self.host.copy("", &copy);
-        returns::suspect(self.host);
-        spare.replace("", Some(&copy));
-        spare.start();
-        sleep(self.lasts_ms).await;
-        spare.replace("", None);
-        reach::ends_when_healed(noted, slice::from_ref(self.host));
         Ok(())
     }
 

@@ -1,6 +1,9 @@
-//! The faults of a run: when each begins, which machine it meets, and what it excuses.
+//! The faults of a run: when each begins, and which machine it meets.
 
+pub(crate) mod kinds;
 mod machines;
+pub(crate) mod model;
+mod old_data;
 mod procedures;
 mod rolling;
 pub(crate) mod stories;
@@ -10,6 +13,8 @@ use std::cell::{Cell, RefCell};
 use posthouse_simulated_machine::random::Random;
 use posthouse_simulated_machine::true_ms;
 
+use self::kinds::Kind;
+use crate::checks::claims::{Check, Scope, fail};
 use crate::checks::places;
 use crate::checks::reach::{self, Effect};
 use crate::host::Host;
@@ -17,6 +22,7 @@ use crate::journal;
 use crate::plan::STORY_MS;
 use crate::world::{Stage, World, sleep, until};
 
+pub(crate) const DAY_MS: i64 = 86_400_000;
 /// The duration of a fault that lasts through the calm.
 pub(crate) const FOR_GOOD: u64 = u64::MAX;
 /// The name of the count of faults that had an effect.
@@ -29,88 +35,6 @@ const ROOM_WAIT_MS: u64 = 90_000;
 const CHAIN_MS: u64 = 600_000;
 /// Every record is read within this time.
 const CHECKED_MS: u64 = 45_000;
-
-macro_rules! kinds {
-    ($($kind:ident: $effect:ident),* $(,)?) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum Kind { $($kind),* }
-
-        impl Kind {
-            pub(crate) const ALL: &[Self] = &[$(Self::$kind),*];
-
-            fn effect(self) -> Effect {
-                match self { $(Self::$kind => Effect::$effect),* }
-            }
-        }
-    };
-}
-
-kinds! {
-    Crash: Interrupts, Stop: Interrupts, PowerCut: Interrupts, PowerCutOfAll: InterruptsAll, Pause: Interrupts,
-    Suspend: Interrupts,
-
-    DiskFails: FailsWrites, DiskDies: Interrupts, DiskHangs: Interrupts, DiskIsFull: Interrupts, DiskIsLow: Interrupts,
-    DiskIsSlow: Interrupts, SyncsHang: Interrupts, RaftFails: Interrupts, BothStoresFail: FailsWrites,
-    BusyDatastore: InterruptsAll,
-    MessageRots: Nothing, BadSector: Nothing, CopyRots: Nothing, FileRots: Nothing, RecordRots: Forgets,
-    // No decision about mail reads the journals, so these excuse nothing but the crash.
-    JournalsFail: Nothing, JournalsRot: Nothing, JournalsLost: Interrupts,
-    Destroy: Forgets, DestroyInPull: Forgets, NewSpool: Forgets, Repair: Forgets, HideVolume: Forgets,
-    IgnoredSyncs: TurnsBack, LostWrites: TurnsBack, OldSpool: TurnsBack, OldDirectory: TurnsBack, Clone: TurnsBack,
-
-    Cut: InterruptsAll, Isolate: Interrupts, Reset: Interrupts, SlowLink: InterruptsAll, ClockJumps: SetsClock,
-    ClockDrifts: SetsClock,
-
-    Burst: Nothing, Flood: InterruptsAll, HopDefers: Nothing, HopIsSlow: Nothing, HopIsSilent: Nothing,
-    HopIsGone: Nothing, HopIsDown: Nothing,
-
-    Drain: Nothing, MoveQueue: Moves, Remove: Leaves, RemoveByForce: Forgets, JoinAgain: Forgets, Recover: BeginsAgain,
-    Restore: BeginsAgain, RestoreAgain: BeginsAgain,
-    NewCluster: BeginsAgain, DeliverAlone: Unfences, DeliverCopies: Unfences,
-    Label: Nothing, CopiesUnwanted: Uncopies,
-    Withdraw: Nothing, Hold: Nothing, Delete: Nothing, Redirect: Nothing, Bounce: Nothing,
-    Resend: Nothing, ResendElsewhere: Nothing, Purge: Nothing, Quota: Nothing, SmallBound: Nothing,
-    // Each step notes its own effect.
-    ReplaceByStatus: Nothing, ReplaceByReadiness: Nothing, ReplaceWhenSafe: Nothing, RestartWhenOk: Nothing,
-}
-
-impl Kind {
-    /// Whether it can have an effect in such a run.
-    pub(crate) fn fits(self, nodes: usize, keeps_failed: bool) -> bool {
-        use Kind::*;
-        match self {
-            Resend | ResendElsewhere | Purge | SmallBound => keeps_failed,
-            CopyRots | Cut | Isolate | SlowLink | MoveQueue | Remove | RemoveByForce => nodes > 1,
-            JoinAgain => nodes > 2,
-            // It needs the long pull that its story prepares.
-            DestroyInPull => false,
-            // It needs the restore that its story begins with.
-            RestoreAgain => false,
-            _ => !self.is_rolling() || nodes > 2,
-        }
-    }
-
-    fn is_rolling(self) -> bool {
-        matches!(self, Self::ReplaceByStatus | Self::ReplaceByReadiness | Self::ReplaceWhenSafe | Self::RestartWhenOk)
-    }
-
-    /// Whether the cluster mostly lacks a vote while it lasts.
-    fn stops_node(self) -> bool {
-        use Kind::*;
-        matches!(self, PowerCutOfAll | RemoveByForce | JoinAgain | Remove)
-            || self.stops_machine()
-            || self.is_rolling()
-            || self.effect() == Effect::BeginsAgain
-    }
-
-    /// Whether it stops one node, without a command to the cluster.
-    fn stops_machine(self) -> bool {
-        use Kind::*;
-        matches!(self, Crash | Stop | PowerCut | Pause | Suspend | Isolate | Destroy | NewSpool | Repair | HideVolume)
-            || matches!(self, SyncsHang | RaftFails | BothStoresFail | DiskIsFull | IgnoredSyncs | LostWrites)
-            || matches!(self, JournalsLost | DestroyInPull)
-    }
-}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fault {
@@ -177,6 +101,8 @@ pub(crate) struct Open {
     pub(crate) stopping: Cell<usize>,
     /// Those that disturb a machine or a link, and when the last of them ended.
     disturbing: Cell<(usize, u64)>,
+    /// Whether a restore inside the model needs a quiet cluster, so that no other fault begins.
+    is_restoring: Cell<bool>,
 }
 
 impl Open {
@@ -217,6 +143,7 @@ pub(crate) async fn strike_all(world: &'static World, is_left_out: impl Fn(usize
         if true_ms() > CHAIN_MS && fault.lasts_ms != FOR_GOOD {
             continue;
         }
+        until(u64::MAX, || !open.is_restoring.get()).await;
         until(ROOM_WAIT_MS, || open.all.get() < OPEN_MAX && placed(world, fault).is_some()).await;
         let fault = placed(world, fault).unwrap_or(fault);
         // A small cluster has no quorum during such a fault, and needs time between two.
@@ -238,7 +165,7 @@ fn spawn(world: &'static World, fault: impl Future<Output = ()> + 'static) {
 
 async fn until_all_have_ended(world: &World) {
     if !until(900_000, || world.open.all.get() == 0).await {
-        journal::fail("truth", None, "a command of the administrator does not end");
+        fail(Check::Truth, None, "a command of the administrator does not end");
     }
 }
 
@@ -294,7 +221,11 @@ async fn strike(world: &'static World, number: usize, fault: Fault) {
         Target::Second => 1,
         Target::Last => nodes - 1,
     }];
-    if !host.is_given_up.get() {
+    let admitted = model::admit(world, host, fault).await;
+    if admitted.is_none() {
+        journal::note(format!("fault {number}, {kind:?}: {}", model::hold_back(kind.class())));
+    }
+    if let Some(host) = admitted.filter(|host| !host.is_given_up.get()) {
         let time = if lasts_ms == FOR_GOOD { "good".to_owned() } else { format!("{lasts_ms} ms") };
         journal::note(format!("FAULT {number}: {kind:?} on {} for {time}", host.name));
         let noted = reach::begins(host.number, kind.effect());
@@ -317,13 +248,17 @@ impl Strike {
         disturbing.update(|(open, ended_ms)| (open + disturbs, ended_ms));
         match machines::strike(&mut self).await {
             Ok(()) => {
-                [STRUCK.to_owned(), format!("fault: {kind:?}")].into_iter().for_each(|name| journal::count(name, 1))
+                journal::count(STRUCK, 1);
+                journal::count(format!("fault: {kind:?}"), 1);
+                if world.plan.scope == Scope::Model {
+                    journal::count(format!("faults of the class {:?}: struck inside the model", kind.class()), 1);
+                }
             }
             Err(miss) => {
                 journal::note(format!("fault {number} is given up: {miss}"));
                 journal::count("faults without effect, or given up", 1);
                 if world.plan.is_story_alone && (effect == Effect::BeginsAgain || kind.is_rolling()) {
-                    journal::fail("progress", None, &format!("the administrator cannot finish {kind:?}: {miss}"));
+                    fail(Check::Progress, None, &format!("the administrator cannot finish {kind:?}: {miss}"));
                 }
             }
         }
@@ -342,9 +277,7 @@ impl Strike {
             }),
             // The other machines may go on as a second cluster, or with the connectors as they were.
             Effect::BeginsAgain | Effect::Uncopies => reach::ends_when_healed(noted, world.nodes()),
-            Effect::Forgets | Effect::Leaves | Effect::TurnsBack => reach::ends_when_healed(noted, met),
-            // The order lasts until the node has a quorum again.
-            Effect::Unfences => reach::ends_when_healed(noted, met),
+            Effect::Forgets | Effect::Leaves => reach::ends_when_healed(noted, met),
             _ => reach::ends(noted),
         }
     }

@@ -3,13 +3,15 @@
 use posthouse_node::app;
 use posthouse_proto::v1;
 use posthouse_simulated_machine::true_ms;
+use tokio::sync::MutexGuard;
 
-use super::{FOR_GOOD, Kind, Strike, rolling};
+use super::kinds::Class;
+use super::{FOR_GOOD, Kind, Strike, model, rolling};
+use crate::checks::claims::{Check, fail};
 use crate::checks::orders::{self, Order};
 use crate::checks::signals::{self, Signal};
-use crate::checks::{places, records, repeats, single};
+use crate::checks::{places, records, single};
 use crate::host::Host;
-use crate::journal;
 use crate::outside::administrator::{self, Error, admin, local, member};
 use crate::outside::devices::{self, Mail};
 use crate::outside::{Connector, OUTSIDE, next_hop, withdrawn_device};
@@ -55,22 +57,24 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
                 asked_ms = true_ms();
             }
             // The machine is switched off for good, and a new one takes its name.
-            signals::before_step(host, Signal::Removal, asked_ms, |_| None);
+            signals::before_step(host, Signal::Removal, asked_ms, |_| true);
             host.replace("", None);
             sleep(lasts_ms).await;
             administrator::join(world, host).await?;
         }
-        Kind::RemoveByForce => {
-            let _alone = world.administrator.lock().await;
+        Kind::RemoveByForce | Kind::RemoveDead => {
+            let _alone = strike.turn_to_leave().await?;
+            if kind == Kind::RemoveDead {
+                host.cut_power(false);
+            }
             let identity = host.identity();
             strike.remove(true).await?;
             records::on_forced_removal(identity);
-            repeats::on_forced_removal(host.number);
             sleep(lasts_ms).await;
             administrator::join(world, host).await?;
         }
         Kind::JoinAgain => {
-            let _alone = world.administrator.lock().await;
+            let _alone = strike.turn_to_leave().await?;
             local!(world, host, leave_cluster, v1::LeaveClusterRequest { force: false })?;
             sleep(lasts_ms).await;
             administrator::join(world, host).await?;
@@ -141,6 +145,12 @@ impl Strike {
         let (node, state) = (self.host.name.clone(), state.to_owned());
         let request = v1::SetNodeStateRequest { node, state, move_queue, ..Default::default() };
         admin!(self.world, member(self.world).await?, SetNodeState, request).map(drop)
+    }
+
+    /// Waits until the administrator is free. The budget must still have room for the loss of the machine then.
+    async fn turn_to_leave(&self) -> Result<MutexGuard<'static, ()>, Error> {
+        let turn = self.world.administrator.lock().await;
+        if model::may_lose_machine(self.world, self.host) { Ok(turn) } else { Err(model::hold_back(Class::Loss)) }
     }
 
     async fn remove(&self, force: bool) -> Result<(), Error> {
@@ -219,7 +229,7 @@ impl Strike {
         if world.plan.is_story_alone {
             let status = admin!(world, other, ClusterStatus, v1::ClusterStatusRequest::default())?;
             if status.members.iter().all(|member| member.other_cluster_id.is_empty()) {
-                journal::fail("single", None, &format!("{} does not name the other restore of its backup", other.name));
+                fail(Check::Single, None, &format!("{} does not name the other restore of its backup", other.name));
             }
         }
 

@@ -5,7 +5,9 @@ use std::slice;
 
 use posthouse_simulated_machine::true_ms;
 
-use super::{Kind, Miss, STRUCK, Strike};
+use super::kinds::Class;
+use super::{Kind, Miss, STRUCK, Strike, model};
+use crate::checks::claims::{Check, fail};
 use crate::checks::reach::{self, Effect};
 use crate::checks::signals::{self, Signal};
 use crate::host::Host;
@@ -60,15 +62,17 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
             asked_ms => asked_ms?,
         };
         signals::before_step(host, signal, asked_ms, |message| match &before {
-            _ if signals::count_members(world) < 2 => Some("there is no second node"),
-            Some(before) if signal == Signal::Ready && !before.copied.contains(&message.number) => {
-                Some("the ready node never had the message")
+            // maintenance.md: a cluster of one node could never be upgraded otherwise.
+            _ if signals::count_members(world) < 2 => false,
+            // A ready node speaks for the copies that it has replaced, at the time of its answer.
+            Some(before) if signal == Signal::Ready => {
+                before.copied.contains(&message.number) && !reach::is_disturbed_since(before.at_ms, &own)
             }
-            Some(before) if signal == Signal::Ready && reach::is_disturbed_since(before.at_ms, &own) => {
-                Some("another fault met the replacement")
-            }
-            _ => None,
+            _ => true,
         });
+        if signal != Signal::OkToStop && !model::may_follow_signal(world, host, &own) {
+            return Err(model::hold_back(Class::Loss));
+        }
         // Each step stops a node or takes a disk.
         journal::count(STRUCK, u64::from(before.is_some()));
         before = Some(Step { host, at_ms: true_ms(), copied: signals::copied() });
@@ -103,7 +107,7 @@ async fn restart(strike: &Strike, asked_ms: u64) {
     host.stop().await;
     if world.plan.is_story_alone && administrator::until_status(world, 5_000, |_| true).await.is_err() {
         let what = format!("there is no quorum without {}, and OkToStop said go on at {asked_ms} ms", host.name);
-        journal::fail("paced", None, &what);
+        fail(Check::Paced, None, &what);
     }
     if !host.is_given_up.get() {
         host.start();

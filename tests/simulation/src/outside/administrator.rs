@@ -16,7 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
 use super::{Connector, FLOODER, OUTSIDE, next_hop, withdrawn_device};
-use crate::faults::Kind;
+use crate::faults::kinds::Kind;
 use crate::host::Host;
 use crate::world::{Stage, World, sleep};
 use crate::{checks, journal};

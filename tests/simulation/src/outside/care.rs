@@ -10,11 +10,12 @@ use posthouse_simulated_machine::{net, true_ms};
 
 use super::administrator::{self, admin, local};
 use super::forming;
+use crate::checks::claims::{Check, Scope, fail};
 use crate::checks::reach::{self, Effect};
-use crate::checks::{self, orders, places, signals};
-use crate::faults::Kind;
+use crate::checks::{self, orders, places, signals, spare};
+use crate::faults::kinds::Kind;
 use crate::host::Host;
-use crate::journal::{self, fail};
+use crate::journal;
 use crate::world::{Stage, World, sleep, until};
 
 /// The pause between two looks while all nodes are well, and while one is not.
@@ -83,7 +84,7 @@ impl Care {
         journal::note(format!("administrator: {what}"));
         self.acted_ms.set(true_ms());
         if self.acts.replace(self.acts.get() + 1) > self.acts_max.get() {
-            fail("progress", None, &format!("the cluster does not recover by the advice: {what}"));
+            fail(Check::Progress, None, &format!("the cluster does not recover by the advice: {what}"));
         }
     }
 
@@ -136,10 +137,16 @@ impl Care {
         for host in world.nodes() {
             let is_well = |one: &v1::Member| one.reachable && !one.raft_has_stopped && !has_failed(status, one);
             let found = status.members.iter().find(|one| one.name == host.name).filter(|one| is_well(one));
-            let is_current =
-                found.is_some_and(|one| one.lag == 0) && !host.is_given_up.get() && !world.needs_reset.get();
+            // Of an even number of nodes, one node has no vote.
+            let has_its_vote = |one: &v1::Member| one.voter || status.voters as usize >= (world.plan.nodes - 1) | 1;
+            let is_current = found.is_some_and(|one| one.lag == 0 && has_its_vote(one))
+                && !host.is_given_up.get()
+                && !world.needs_reset.get();
             let is_healed = is_current && reach::heals(host.number, asked_ms);
             host.is_ailing.set(found.is_none() || host.is_ailing.get() && !is_healed);
+        }
+        if world.plan.has_budget() {
+            spare::note_recoveries();
         }
         if world.nodes().iter().all(|host| !host.is_ailing.get()) {
             self.whole_ms.set(asked_ms);
@@ -149,7 +156,7 @@ impl Care {
     /// The check *heals*: in a story, nodes with `[join]` get over their faults by themselves.
     fn check_healing(&self, host: &Host, what: &str) {
         if self.world.plan.has_secret && self.world.plan.is_story_alone {
-            fail("heals", None, &format!("{} {what}: {:?}", host.name, host.error.borrow()));
+            fail(Check::Heals, None, &format!("{} {what}: {:?}", host.name, host.error.borrow()));
         }
     }
 
@@ -219,8 +226,7 @@ impl Care {
             return;
         }
         self.act(&format!("{} is no member that answers: {state:?}", host.name));
-        // As a member of another cluster it may have delivered what this one has too.
-        let noted = reach::begins(host.number, if is_foreign { Effect::TurnsBack } else { Effect::Forgets });
+        let noted = reach::begins(host.number, Effect::Forgets);
         let is_elsewhere = |one: &v1::Member| one.name == host.name && one.address != host.config.advertise();
         if host.identity().is_none() && status.members.iter().any(is_elsewhere) {
             // A clone has taken its place. As its log advises.
@@ -249,14 +255,31 @@ impl Care {
         if checks::are_kept_sent() {
             let _ = admin!(world, member, MessageResend, administrator::kept(""));
         }
-        let is_due = (orders::are_released() || !is_calm) && true_ms() > self.released_ms.get() + RELEASE_PAUSE_MS;
-        let may_release = |host: &&Host| is_due && !host.is_ailing.get() && places::has_parked(host.number);
-        if let Some(host) = self.present().find(may_release) {
-            self.act(&format!("the quarantine of {} is released", host.name));
-            let (verb, ids) = ("release".to_owned(), places::release_parked(host.number));
-            let request = v1::QuarantineRequest { this_node_only: true, verb, ids, options: None };
-            let _ = admin!(world, host, QueueQuarantine, request);
-            self.released_ms.set(true_ms());
+        if (orders::are_released() || !is_calm) && true_ms() > self.released_ms.get() + RELEASE_PAUSE_MS {
+            self.empty_quarantine().await;
+        }
+    }
+
+    /// Deletes the records of messages that have ended from one quarantine. A release is outside the model.
+    async fn empty_quarantine(&self) {
+        let verbs: &[&str] = match self.world.plan.scope {
+            Scope::Model => &["delete"],
+            Scope::Outside(_) => &["delete", "release"],
+            Scope::Hostile => &["release", "delete"],
+        };
+        for host in self.present().filter(|host| !host.is_ailing.get()) {
+            for verb in verbs {
+                let ids = places::parked(host.number, *verb == "delete");
+                if ids.is_empty() {
+                    continue;
+                }
+                self.act(&format!("the quarantine of {}: {verb} {ids:?}", host.name));
+                journal::count(format!("quarantine: {verb}"), ids.len() as u64);
+                let request =
+                    v1::QuarantineRequest { this_node_only: true, verb: (*verb).to_owned(), ids, options: None };
+                let _ = admin!(self.world, host, QueueQuarantine, request);
+                return self.released_ms.set(true_ms());
+            }
         }
     }
 
@@ -290,7 +313,7 @@ impl Care {
         // Empty nodes with `[join]` form a new cluster.
         let is_diskless = survivors.len() * 2 <= world.plan.nodes && !(world.plan.has_secret && survivors.is_empty());
         let waited_ms = world.open.quiet_ms().min(true_ms() - self.led_ms.get().max(self.acted_ms.get()));
-        if waited_ms < if is_diskless { DISKLESS_MS } else { LEADERLESS_MS } {
+        if waited_ms < if is_diskless && world.plan.scope != Scope::Model { DISKLESS_MS } else { LEADERLESS_MS } {
             return;
         }
         if let Some(host) = world.nodes().iter().find(|host| host.is_given_up.get()) {
@@ -298,10 +321,12 @@ impl Care {
             self.mend(host);
             return self.restart(host);
         }
-        use Effect::{BeginsAgain, Forgets, Leaves, TurnsBack};
+        use Effect::{BeginsAgain, Forgets, Leaves};
         let has_only_older_data = world.plan.is_story_alone && world.plan.count(Kind::OldDirectory) > 0;
-        if has_only_older_data || !reach::any_since(self.whole_ms.get(), &[Forgets, Leaves, TurnsBack, BeginsAgain]) {
-            fail("progress", None, "there is no leader although all members run");
+        let has_lost_data =
+            !has_only_older_data && reach::any_since(self.whole_ms.get(), &[Forgets, Leaves, BeginsAgain]);
+        if world.plan.scope == Scope::Model || !has_lost_data {
+            fail(Check::Progress, None, "there is no leader although all members run");
         }
         self.act("the majority is lost");
         journal::count("majorities that were lost", 1);

@@ -96,7 +96,7 @@ pub(crate) fn send_one(world: &World, host: &Host, random: &mut Random) {
         source: OUTSIDE,
         connector: random.pick(world.plan.connectors),
         domains: random.pick(&kinds[..if may_fail { 9 } else { 7 }]),
-        sender_domain: random.pick(&[NOW, LATER]),
+        sender_domain: random.pick(&[NOW, NOW, NOW, LATER, LATER, LATER, NEVER]),
         // One chunk, several chunks, chunks that wait in the cache, or a table file of its own.
         lines: random.pick(&[1, 1, 1, 1, 40, 128, 150]),
         pause_ms: if random.one_in(8) { random.within(0..=PAUSE_MAX_MS) } else { 0 },

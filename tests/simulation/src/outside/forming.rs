@@ -10,6 +10,7 @@ use posthouse_simulated_machine::random::Random;
 use super::administrator::{self, Error, admin, until_status};
 use super::{DEFAULT_PORT, devices};
 use crate::checks;
+use crate::checks::claims::{Check, fail};
 use crate::host::Host;
 use crate::journal;
 use crate::world::{World, sleep, until};
@@ -63,7 +64,7 @@ async fn check_unconfigured(world: &World, host: &Host) {
     let asked = world.outside(devices::ask_to_relay(SocketAddr::new(host.machine.ip(), DEFAULT_PORT))).await;
     let reply = asked.expect("the machine outside never fails").unwrap_or_else(|error| error.to_string());
     if !reply.starts_with('4') {
-        journal::fail("deferred", None, &format!("a cluster without configuration answers {}", reply.trim()));
+        fail(Check::Deferred, None, &format!("a cluster without configuration answers {}", reply.trim()));
     }
 }
 

@@ -11,7 +11,7 @@ use posthouse_simulated_machine::net::{TcpListener, TcpStream};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use super::{OUTSIDE, number_in};
-use crate::checks::{self, Arrival};
+use crate::checks::{self, Arrival, ndrs};
 use crate::host;
 
 pub(crate) const PORT: u16 = 2525;
@@ -95,7 +95,12 @@ async fn session(stream: TcpStream, peer: SocketAddr, port: u16) -> io::Result<(
                 "250 2.1.0 OK"
             }
             "RCPT" if MOOD.get() == Mood::Defers || !takes(&address) => "450 4.2.1 The mailbox is busy",
-            "RCPT" if address.ends_with(NEVER) && !checks::are_kept_sent() => "550 5.1.1 No such user",
+            "RCPT" if address.ends_with(NEVER) && !checks::are_kept_sent() => {
+                if let Some(number) = number_in(&line).filter(|_| arrival.sender.is_empty()) {
+                    ndrs::on_refusal(number);
+                }
+                "550 5.1.1 No such user"
+            }
             "RCPT" => {
                 arrival.recipients.push(address);
                 "250 2.1.5 OK"
