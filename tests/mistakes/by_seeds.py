@@ -1,9 +1,10 @@
-"""Plants all mistakes in one build of the simulation, each behind a switch, and runs the seeds that must fail.
+"""Plants all mistakes in one build of the simulation, each behind a switch, and tells the stories that must fail.
 
-For a search, the seeds of the budget run once without a mistake. Each mistake then runs only the seeds that reach its
-switch, until one fails.
+For a search, the cases of the budget run once without a mistake. Each mistake then runs only the cases that reach its
+switch, until a case fails.
 """
 
+import itertools
 import os
 import re
 import resource
@@ -15,7 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from table import ROOT, SWITCHED_CRATES, Mistake, plant
+from table import ROOT, SWITCHED_CRATES, Mistake, plant, stories
 from work_tree import COPY, TARGET, copy_with
 
 # It tells when it is first asked: a seed that never asks is the same with the mistake and without it.
@@ -33,24 +34,36 @@ pub(crate) fn is_made(name: &'static str) -> bool {
 """
 
 
+# A story leaves times and messages to its seed, so it is told with so many seeds.
+ROUNDS = 8
+
+
 @dataclass
 class Options:
     program: Path
     has_stories: bool
-    # Whether the seeds of the table are passed over.
+    # Whether the stories of the table are passed over.
     always_searches: bool
     # The budget of each search, in core-minutes.
     minutes: float
 
-    def seed_of(self, mistake: Mistake) -> int | None:
-        return mistake.seed if self.has_stories else mistake.seed_without_stories
+
+@dataclass
+class Case:
+    seed: int
+    # Empty: a long run inside the fault model.
+    story: str
 
 
 @dataclass
 class Run:
+    case: Case
     seconds: float
     reached: set[str]
     failed_check: str | None
+
+    def cells(self) -> str:
+        return f"{self.case.story} | {self.case.seed} | {self.failed_check}"
 
 
 def build(mistakes: list[Mistake]) -> Path:
@@ -71,71 +84,71 @@ def build(mistakes: list[Mistake]) -> Path:
 
 
 def missed(mistakes: list[Mistake], options: Options) -> list[str]:
-    """Prints a row for each mistake, and returns the names of the mistakes that have a seed and were not found."""
-    print("| | Mistake | Seed | Minutes | Check |\n|---|---|---|---|---|", flush=True)
-    left = []
-    not_found = []
+    """Prints a row for each mistake, and returns the names of the mistakes that their stories have not caught."""
+    print("| | Mistake | Story | Seed | Check |\n|---|---|---|---|---|", flush=True)
     with ProcessPoolExecutor() as pool:
-        for mistake, check in zip(mistakes, pool.map(partial(try_named_seed, options), mistakes)):
-            if check:
-                print(f"| {mistake.name} | {mistake.what} | {options.seed_of(mistake)} | | {check} |", flush=True)
-            else:
-                left.append(mistake)
-
-        without = run_budget(pool, options) if left else []
-        if failed := [seed for seed, right in enumerate(without) if right.failed_check]:
-            print(f"seeds {failed} fail without a mistake, and are left out", file=sys.stderr)
-        for mistake, (is_found, cells) in zip(left, pool.map(partial(search, options, without), left)):
-            print(f"| {mistake.name} | {mistake.what} | {cells} |", flush=True)
-            if not is_found:
-                not_found.append(mistake)
-
-    print(f"\n{len(mistakes) - len(not_found)} of {len(mistakes)} found.")
-    if without:
-        print(f"{len(without)} seeds take {core_minutes(without):.1f} minutes of one core.")
-    return [mistake.name for mistake in not_found if options.seed_of(mistake) is not None]
+        if options.always_searches or not options.has_stories:
+            search_all(pool, mistakes, options)
+            return []
+        told = [mistake for mistake in mistakes if mistake.story]
+        names = []
+        for mistake, failed in zip(told, pool.map(partial(tell_story, options), told)):
+            print(f"| {mistake.name} | {mistake.what} | {failed.cells() if failed else 'MISSED | |'} |", flush=True)
+            if not failed:
+                names.append(mistake.name)
+    print(f"\n{len(told) - len(names)} of {len(told)} caught.")
+    return names
 
 
-def try_named_seed(options: Options, mistake: Mistake) -> str | None:
-    """The check that fails in the seed of the table, if that seed passes without the mistake."""
-    seed = options.seed_of(mistake)
-    if seed is None or options.always_searches:
-        return None
-    check = run(options, seed, mistake.name).failed_check
-    if check and not run(options, seed).failed_check:
-        return check
+def tell_story(options: Options, mistake: Mistake) -> Run | None:
+    """The first run of the mistake's story that fails with the mistake, and passes without it."""
+    for seed in range(ROUNDS):
+        case = Case(seed, mistake.story)
+        wrong = run(options, case, mistake.name)
+        if wrong.failed_check and not run(options, case).failed_check:
+            return wrong
     return None
 
 
+def search_all(pool: ProcessPoolExecutor, mistakes: list[Mistake], options: Options) -> None:
+    without = run_budget(pool, options)
+    for right in without:
+        if right.failed_check:
+            print(f"{right.case} fails without a mistake, and is left out", file=sys.stderr)
+    for mistake, cells in zip(mistakes, pool.map(partial(search, options, without), mistakes)):
+        print(f"| {mistake.name} | {mistake.what} | {cells} |", flush=True)
+    print(f"\n{len(without)} cases take {core_minutes(without):.1f} minutes of one core.")
+
+
 def run_budget(pool: ProcessPoolExecutor, options: Options) -> list[Run]:
-    """The first seeds that together take the budget, without a mistake."""
+    """The first cases that together take the budget, without a mistake."""
+    names = stories() if options.has_stories else [""]
+    cases = (Case(seed, story) for seed in itertools.count() for story in names)
     runs: list[Run] = []
-    while True:
-        for result in pool.map(partial(run, options), range(len(runs), len(runs) + 4 * (os.cpu_count() or 1))):
-            if runs and core_minutes([*runs, result]) > options.minutes:
-                return runs
-            runs.append(result)
+    while core_minutes(runs) < options.minutes:
+        runs += pool.map(partial(run, options), itertools.islice(cases, 4 * (os.cpu_count() or 1)))
+    return runs
 
 
-def search(options: Options, without: list[Run], mistake: Mistake) -> tuple[bool, str]:
-    """Whether the mistake is found, and the cells of its row."""
-    seeds = [seed for seed, right in enumerate(without) if mistake.name in right.reached and not right.failed_check]
-    for seed in seeds:
-        if check := run(options, seed, mistake.name).failed_check:
-            return True, f"{seed} | {core_minutes(without[: seed + 1]):.1f} | {check}"
-    return False, f"not found | | reached in {len(seeds)} seeds"
+def search(options: Options, without: list[Run], mistake: Mistake) -> str:
+    """The cells of the mistake's row."""
+    cases = [right.case for right in without if mistake.name in right.reached and not right.failed_check]
+    for case in cases:
+        wrong = run(options, case, mistake.name)
+        if wrong.failed_check:
+            return wrong.cells()
+    return f"not found | | reached in {len(cases)} cases"
 
 
-def run(options: Options, seed: int, name: str = "") -> Run:
-    command = [str(options.program), f"--seed={seed}", "--keep-going"]
-    if not options.has_stories:
-        command.append("--no-stories")
+def run(options: Options, case: Case, name: str = "") -> Run:
+    kind = f"--story={case.story}" if case.story else "--no-stories"
+    command = [str(options.program), f"--seed={case.seed}", kind, "--keep-going"]
     before = seconds_of_children()
     printed = subprocess.run(command, env=os.environ | {"POSTHOUSE_MISTAKE": name}, capture_output=True, text=True)
 
-    failure = re.search(r"^FAILED seed \d+: (\w+)", printed.stdout, re.MULTILINE)
+    failure = re.search(r"^FAILED (\w+):", printed.stdout, re.MULTILINE)
     reached = set(re.findall(r"^reached (\S+)$", printed.stdout, re.MULTILINE))
-    return Run(seconds_of_children() - before, reached, failure[1] if failure else None)
+    return Run(case, seconds_of_children() - before, reached, failure[1] if failure else None)
 
 
 def seconds_of_children() -> float:

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Plants the mistakes of mistakes.toml in a copy of the work tree, and prints whether their tests or seeds catch them.
+"""Plants the mistakes of mistakes.toml in a copy of the work tree, and prints whether their tests or stories catch them.
 
 docs/internals/mistakes.md describes the table and the output.
 """
@@ -21,9 +21,9 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--only", choices=["tests", "simulation"], help="leave out the mistakes of the other kind")
     parser.add_argument("--check", action="store_true", help="only check that the table fits the code; builds nothing")
     simulation = parser.add_argument_group("simulation")
-    simulation.add_argument("--search", action="store_true", help="search from seed 0, also if the table has a seed")
+    simulation.add_argument("--search", action="store_true", help="search in all stories, whatever the table names")
     simulation.add_argument("--minutes", type=float, default=5, help="core-minutes for each search (default: 5)")
-    simulation.add_argument("--no-stories", action="store_true", help="let all faults come by chance")
+    simulation.add_argument("--no-stories", action="store_true", help="search in long runs inside the fault model")
     return parser.parse_args()
 
 

@@ -33,10 +33,9 @@ class Mistake:
     subject: str = ""
     test: str = ""
     system_test: str = ""
-    seed: int | None = None
+    story: str = ""
     check: str = ""
-    seed_without_stories: int | None = None
-    no_seed: str = ""
+    harmless: str = ""
 
     @property
     def is_simulated(self) -> bool:
@@ -56,6 +55,12 @@ def read() -> list[Mistake]:
         except (TypeError, ValueError) as error:
             sys.exit(f"error  mistakes.toml, entry {name}: {error}")
     return mistakes
+
+
+def stories() -> list[str]:
+    """The names of the stories of the simulation."""
+    files = sorted((ROOT / "tests/simulation/src/faults/stories").glob("*.rs"))
+    return [name for file in files for name in re.findall(r'\bname: "([^"]+)"', file.read_text())]
 
 
 def plant(mistake: Mistake, texts: dict[Path, str]) -> None:
@@ -92,9 +97,9 @@ def faults(mistakes: list[Mistake]) -> list[str]:
 def check_keys(mistake: Mistake) -> str | None:
     if not mistake.edits or any("src" not in edit.file.parts for edit in mistake.edits):
         return "it needs edits of files in a folder src"
-    has_keys = [bool(mistake.test), bool(mistake.system_test), mistake.seed is not None, bool(mistake.no_seed)]
+    has_keys = [bool(mistake.test), bool(mistake.system_test), bool(mistake.story), bool(mistake.harmless)]
     if has_keys.count(True) != 1:
-        return "it needs exactly one of the keys test, system_test, seed and no_seed"
+        return "it needs exactly one of the keys test, system_test, story and harmless"
 
     switched = [edit for edit in mistake.edits if re.search(r"\bMADE\b", edit.new)]
     if mistake.is_simulated:
@@ -102,6 +107,8 @@ def check_keys(mistake: Mistake) -> str | None:
             return "a mistake for the simulation needs the switch MADE"
         if any(edit.crate not in SWITCHED_CRATES for edit in switched):
             return "its crate has no switch: add the crate to SWITCHED_CRATES in tests/mistakes/table.py"
+        if mistake.story and mistake.story not in stories():
+            return f"the simulation has no story '{mistake.story}'"
         return None
 
     if switched:
