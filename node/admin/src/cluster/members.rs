@@ -329,7 +329,11 @@ pub(crate) async fn allow_again(
 
 #[cfg(test)]
 mod tests {
-    use posthouse_policy::state::ClusterState;
+    #![allow(clippy::unwrap_used)]
+    use std::sync::Arc;
+
+    use posthouse_policy::state::{ClusterState, Versioned};
+    use serde_json::json;
 
     use super::*;
 
@@ -354,5 +358,18 @@ mod tests {
         let in_spool =
             may_go(|answer| answer.copies.get_or_insert_default().evidence.get_or_insert_default().messages = 1);
         assert_eq!(in_spool, [false, true]);
+    }
+
+    #[test]
+    fn the_shadow_of_a_removed_node_may_not_go() {
+        let assignment = json!({"primary": 1, "epoch": 1, "spool_id": "a", "shadow": 3});
+        let value = serde_json::from_value(assignment).unwrap();
+        let mut state = ClusterState::default();
+        Arc::make_mut(&mut state.shadows).insert(1, Versioned { revision: 1, value });
+        let answers = [2, 3].map(|id| Some(v1::MemberStatusReply { id, ..Default::default() }));
+        let findings = Findings::of(&state, &answers, Vec::new(), true);
+
+        assert!(check_disk(&findings, 2, "n2", false).is_ok());
+        assert!(check_disk(&findings, 3, "n3", false).is_err(), "it has the last copies of node 1");
     }
 }

@@ -138,12 +138,51 @@ fn is_quorum(group: &Membership, ids: &BTreeSet<u64>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::collections::BTreeMap;
+    use std::net::SocketAddr;
+
+    use futures_util::future::join;
+    use openraft::raft::VoteRequest;
+    use openraft::testing::log_id;
+    use posthouse_runtime::shutdown::Scope;
+
     use super::*;
+    use crate::raft::types::{RaftNode, Vote};
 
     #[test]
     fn a_joint_quorum_needs_both_majorities() {
         let group = Membership::new(vec![[1, 2, 3].into(), [1, 2, 3, 4].into()], ());
         assert!(!is_quorum(&group, &[1, 2].into()) && !is_quorum(&group, &[1, 4, 9].into()));
         assert!(is_quorum(&group, &[1, 2, 4].into()));
+    }
+
+    #[tokio::test]
+    async fn a_vote_during_the_pre_vote_ends_the_candidacy() {
+        let dir = tempfile::tempdir().unwrap();
+        let scope = Scope::new();
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let handle = RaftHandle::open_scripted(1, "n1", address, dir.path(), &scope).await;
+        // Only this test calls elections.
+        scope.end();
+        let raft = &handle.inner.raft;
+        let vote_for_other = |term| raft.vote(VoteRequest::new(Vote::new(term, 2), Some(log_id(term, 2, 9))));
+        let own_vote = async || raft.with_raft_state(|state| *state.vote_ref()).await.unwrap();
+
+        // A single voter wins each Pre-Vote. It leads at first, and follows once its lease has ended.
+        let node = RaftNode { address: address.to_string(), name: "n1".to_owned() };
+        raft.initialize(BTreeMap::from([(1, node)])).await.unwrap();
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while !vote_for_other(10).await.unwrap().vote_granted {
+            assert!(Instant::now() < deadline, "the lease does not end");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+
+        // openraft handles requests in order, so the vote follows the first look at its state.
+        handle.election_timer().due_at = Instant::now();
+        let (elected, voted) = join(handle.elect_if_due(), vote_for_other(11)).await;
+        elected.unwrap();
+        assert!(voted.unwrap().vote_granted);
+        assert_eq!(own_vote().await, Vote::new(11, 2));
     }
 }

@@ -270,3 +270,27 @@ pub(super) async fn watch_members(shared: Arc<Shared>) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use posthouse_storage::spool::{CopyOwner, Disposal, RecordKey};
+
+    use super::*;
+    use crate::shadow::fixtures::cluster;
+
+    #[tokio::test]
+    async fn an_adopted_message_wants_its_copy_without_connectors() {
+        let (_, [lost, successor]) = cluster().await;
+        let owner = CopyOwner { node_id: lost.id(), epoch: 1 };
+        let id = successor.copy_new_message(&lost, owner).await;
+        let gaps = successor.spool.copies().gaps();
+        // The last search has found an empty queue, and the next search is due.
+        let mut copied = CopiedMessages { may_exist: false, search: (Instant::now(), gaps) };
+        assert!(!copied.exist(&successor.shared).await);
+
+        let adoption = (id, Disposal::Adopt(RecordKey::Copy(owner)));
+        successor.spool.copies().dispose((1, None), "n1", vec![adoption]).await.unwrap();
+        assert!(copied.exist(&successor.shared).await);
+    }
+}

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use tonic::transport::Server;
 
 use super::peer::Peer;
-use super::{Lease, ShadowDeps, Shadows, Shared};
+use super::{Lease, ShadowDeps, Shadows, Shared, sender};
 use crate::pki::{Authority, Identity, IdentityRole, Redacted};
 use crate::queue::{DkimKeys, NodeFacts, QueueDeps, QueueHandle, QueueManager, QueueSettings};
 use crate::raft::RaftHandle;
@@ -146,6 +146,13 @@ impl TestNode {
     /// Runs a task of this module until the node is dropped.
     pub(super) fn spawn<F: Future<Output = ()> + Send + 'static>(&self, task: impl FnOnce(Arc<Shared>) -> F) {
         self.shared.scope.spawn_until_ended(task(Arc::clone(&self.shared)));
+    }
+
+    /// Connects to this node's shadow, and waits until the shadow has every message.
+    pub(super) async fn complete_shadow(&self) {
+        self.shared.deps.lease.set(u64::MAX);
+        self.spawn(sender::run);
+        wait_until("the shadow is complete", async || self.shared.status().is_complete).await;
     }
 
     /// Queues a message that should have a second copy, and has none yet.

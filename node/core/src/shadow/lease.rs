@@ -178,4 +178,14 @@ mod tests {
             assert_eq!(until_ms > before_ms, !is_fenced, "fenced: {is_fenced}");
         }
     }
+
+    #[tokio::test]
+    async fn a_primary_without_a_quorum_gets_no_lease() {
+        let (mut log, [primary, shadow]) = cluster().await;
+        log.set_shadow(&primary, &shadow);
+        log.publish([&primary]);
+
+        primary.shared.renew_lease(false).await;
+        assert!(!primary.shared.deps.lease.is_valid(), "the shadow may have taken over");
+    }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_policy::state::Change;
 use posthouse_storage::spool::CopyOwner;
 
 use super::fixtures::{cluster, wait_until};
@@ -31,4 +32,30 @@ async fn a_disk_that_fails_unasked_counts_its_leftovers() {
 
     leftovers::run(Arc::clone(&node.shared)).await;
     assert_eq!(node.shared.leftovers().unclaimed, 1, "this disk may have the last record of the message");
+}
+
+#[tokio::test]
+async fn a_removed_node_has_no_confirmed_state() {
+    let (mut log, [_, node]) = cluster().await;
+    node.shared.deps.raft.confirm_state();
+    assert!(node.shared.is_confirmed());
+
+    log.change(Change::RemoveMember { name: "n2".to_owned() });
+    log.publish([&node]);
+    assert!(!node.shared.is_confirmed(), "it would adopt copies of messages that the members deliver");
+}
+
+#[tokio::test]
+async fn damage_is_mended_from_a_node_with_an_old_state() {
+    let (mut log, [primary, shadow]) = cluster().await;
+    let owner = log.set_shadow(&primary, &shadow);
+    log.publish([&primary]);
+    let id = shadow.copy_new_message(&primary, owner).await;
+    let is_whole = async || primary.spool.copies().examine(vec![id], true).await[0].is_whole;
+    primary.spool.damage(id);
+    assert!(!is_whole().await);
+
+    primary.shared.deps.raft.confirm_state();
+    primary.spawn(leftovers::run);
+    wait_until("the message is mended", is_whole).await;
 }

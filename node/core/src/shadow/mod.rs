@@ -23,6 +23,8 @@ mod wire;
 #[cfg(test)]
 mod control_tests;
 #[cfg(test)]
+mod evidence_tests;
+#[cfg(test)]
 mod fixtures;
 #[cfg(test)]
 mod leftovers_tests;

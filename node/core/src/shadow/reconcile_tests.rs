@@ -2,8 +2,7 @@
 
 use posthouse_storage::spool::{CopyOwner, FinishedMessage, Frame};
 
-use super::fixtures::{cluster, wait_until};
-use super::sender;
+use super::fixtures::cluster;
 
 #[tokio::test]
 async fn a_tombstone_deletes_no_copy_of_a_queued_message() {
@@ -15,8 +14,19 @@ async fn a_tombstone_deletes_no_copy_of_a_queued_message() {
     let end = Frame { finished: vec![FinishedMessage::new(id, 0, 0)], notes_ends: true, ..Frame::default() };
     primary.store(CopyOwner { node_id: shadow.id(), epoch: 1 }, end).await;
 
-    primary.shared.deps.lease.set(u64::MAX);
-    primary.spawn(sender::run);
-    wait_until("the shadow is complete", async || primary.shared.status().is_complete).await;
+    primary.complete_shadow().await;
+    assert_eq!(shadow.copies_of(owner).await, [id]);
+}
+
+#[tokio::test]
+async fn a_lost_message_is_fetched_from_the_shadow() {
+    let (mut log, [primary, shadow, other]) = cluster().await;
+    let owner = log.set_shadow(&primary, &shadow);
+    log.publish([&primary, &shadow]);
+    // A third spool makes the message, so the primary has no trace of it.
+    let id = shadow.copy_new_message(&other, owner).await;
+
+    primary.complete_shadow().await;
+    assert!(primary.has_queued(id).await);
     assert_eq!(shadow.copies_of(owner).await, [id]);
 }

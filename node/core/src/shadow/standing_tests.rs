@@ -16,3 +16,18 @@ async fn the_owner_of_a_quarantined_message_is_found() {
     // On a busy machine an answer may come too late.
     wait_until("the owner is found", async || node.shadows().queued_elsewhere(&[id]).await.contains(&id)).await;
 }
+
+#[tokio::test]
+async fn a_damaged_copy_is_not_answered_as_whole() {
+    let (mut log, [primary, shadow]) = cluster().await;
+    let owner = log.set_shadow(&primary, &shadow);
+    log.publish([&shadow]);
+    let damaged = shadow.copy_new_message(&primary, owner).await;
+    let whole = shadow.copy_new_message(&primary, owner).await;
+    shadow.spool.damage(damaged);
+
+    let view = shadow.shared.deps.raft.current_view();
+    let found = shadow.shared.examine(&view.state, vec![damaged, whole], true).await;
+    assert!(!found[0].standing.is_whole);
+    assert!(found[1].standing.is_whole);
+}

@@ -9,6 +9,7 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite, blank_ent, log_id, membership_ent};
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder};
 use posthouse_policy::state::{Command, Outcome, StateView};
+use posthouse_storage::disk::runs::RunsFile;
 use tempfile::TempDir;
 use tokio::sync::watch;
 
@@ -83,6 +84,32 @@ async fn the_state_is_the_same_after_a_restart() {
     let view = view.borrow();
     assert_eq!((view.revision, view.state.digest), (7, digest));
     assert_eq!(view.state.domains.keys().collect::<Vec<_>>(), ["two.example"]);
+}
+
+#[tokio::test]
+async fn a_change_of_the_state_is_synced() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_store(dir.path());
+    let runs = store.begin_run().unwrap();
+    let (mut machine, _) = StateMachine::open(Arc::clone(&store), &dir.path().join("snapshots")).unwrap();
+
+    machine.apply(first_entries()).await.unwrap();
+    let synced = runs.mark().unwrap().position;
+    assert_eq!(synced, store.db().latest_sequence_number(), "a power cut would bring a withdrawn right back");
+}
+
+#[test]
+fn a_store_that_has_gone_back_must_catch_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_store(dir.path());
+    store.begin_run().unwrap();
+    assert!(!store.has_flag(MUST_CATCH_UP).unwrap());
+    drop(store);
+
+    RunsFile::note_gone_back(&dir.path().join("db"), None, 0).unwrap();
+    let store = open_store(dir.path());
+    store.begin_run().unwrap();
+    assert!(store.has_flag(MUST_CATCH_UP).unwrap());
 }
 
 #[tokio::test]

@@ -7,8 +7,9 @@ use futures_util::FutureExt;
 use tempfile::tempdir;
 
 use super::tests::{OWNER, adopt, one_copy};
+use crate::disk::runs::RunsFile;
 use crate::spool::db::store::TRACKING;
-use crate::spool::tests::{new_message, open};
+use crate::spool::tests::{NOW, new_message, open, store_message};
 use crate::spool::*;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,4 +63,33 @@ async fn a_read_error_during_adoption_keeps_the_copy() {
     let adopted = adopt(&second, OWNER, 1).await;
     assert!(second.store.copy(id, OWNER).unwrap().is_some());
     assert!(adopted.is_err(), "the successor must try again: {adopted:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_was_given_up_is_no_orphan() {
+    let dir = tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    let id = store_message(&spool, b"scan\r\n", &["a@x.example"]).await;
+    spool.copies().begin_epoch(2).await.unwrap();
+    spool.copies().give_up(vec![id]).await.unwrap();
+
+    // The check at rest can miss a record that moves, and then asks for this deletion.
+    spool.alone(move |batch| batch.delete_orphan(id).map(u64::from)).await.unwrap();
+    let found = spool.copies().examine(vec![id], true).await;
+    assert!(found[0].is_whole, "the successor may need this content");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_spool_that_has_gone_back_queues_nothing() {
+    let dir = tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    let id = store_message(&spool, b"scan\r\n", &["a@x.example"]).await;
+    spool.close().await;
+    drop(spool);
+
+    RunsFile::note_gone_back(dir.path(), None, NOW).unwrap();
+    let (spool, _) = open(dir.path()).await;
+    assert!(spool.open_message(id).await.unwrap().is_none(), "it may have been delivered or deleted since");
+    let found = spool.copies().examine(vec![id], true).await;
+    assert!(found[0].is_whole, "it stays as a leftover");
 }
