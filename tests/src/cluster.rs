@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::faults::netns::{in_namespace, inside};
+use crate::harm::{Harm, demand_no_crash};
 use crate::scratch::{Scratch, spare_ballast};
 use crate::strict_log::{demand_no_panic, repeated_key};
 use crate::wait::{CTL_CALLS, report, until};
@@ -166,7 +167,9 @@ fn is_stopped(pid: Pid) -> bool {
 impl Drop for Proc {
     fn drop(&mut self) {
         let _ = self.child.kill();
-        let _ = self.child.wait();
+        if let Ok(status) = self.child.wait() {
+            demand_no_crash(&self.name, status);
+        }
         let text = self.log_text();
         demand_no_panic(&self.name, &text);
         if std::thread::panicking() {
@@ -741,16 +744,14 @@ impl TestCluster {
 
     /// Waits for a message that contains `needle` and is not a delivery report.
     pub fn message_with(&self, needle: &str) -> String {
-        until(START, &format!("the message with {needle} arrives"), || {
-            self.deliveries().into_iter().find(|message| message.contains(needle))
-        })
+        let find = || self.deliveries().into_iter().find(|message| message.contains(needle));
+        Harm::Lost.rule_out(|| until(START, &format!("the message with {needle} arrives"), find))
     }
 
     /// Waits for a delivery report that contains `needle`.
     pub fn report_with(&self, needle: &str) -> String {
-        until(START, &format!("the report with {needle} arrives"), || {
-            self.messages().into_iter().find(|message| is_report(message) && message.contains(needle))
-        })
+        let find = || self.messages().into_iter().find(|message| is_report(message) && message.contains(needle));
+        Harm::Lost.rule_out(|| until(START, &format!("the report with {needle} arrives"), find))
     }
 }
 

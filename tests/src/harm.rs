@@ -2,7 +2,9 @@
 //! `harm` among its logs (`tests/gate/nextest.sh`). The test of the gate compiles this file in.
 
 use std::io::Write;
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
+use std::process::ExitStatus;
 
 /// What must never happen, however slow the machine is.
 #[derive(Clone, Copy, Debug)]
@@ -14,12 +16,15 @@ pub enum Harm {
     Repeated,
     /// A client without the right could relay.
     Relayed,
-    /// A node or front has panicked.
+    /// A node or front has panicked or crashed.
     Panic,
 }
 
 /// The replies to a client that may not relay, is not logged in, or may not use a sender address.
 const RELAY_REFUSALS: [&str; 3] = ["550 5.7.54", "530 5.7.57", "550 5.7.60"];
+
+/// SIGILL, SIGABRT, SIGBUS and SIGSEGV on Linux. No test sends them.
+const CRASH_SIGNALS: [i32; 4] = [4, 6, 7, 11];
 
 impl Harm {
     /// Runs a check whose panic means this harm.
@@ -46,6 +51,14 @@ pub fn is_expected(reply: &str, expected: &str) -> bool {
         Harm::Relayed.note();
     }
     reply.starts_with(expected)
+}
+
+/// Fails the test if a process has crashed. In a test that is failing already, it only notes the harm.
+pub fn demand_no_crash(name: &str, status: ExitStatus) {
+    if status.signal().is_some_and(|signal| CRASH_SIGNALS.contains(&signal)) {
+        Harm::Panic.note();
+        assert!(std::thread::panicking(), "{name} has crashed: {status}");
+    }
 }
 
 /// Creates the directory that the gate keeps if this test fails. `None` outside the gate.

@@ -7,6 +7,15 @@ use crate::Harm;
 use crate::cluster::TestCluster;
 use crate::wait::until;
 
+/// Deliveries that a lost node had under way, at most: nine on each connection to the only next hop.
+const UNDER_WAY_MAX: usize = 9 * 20;
+
+/// Panics if more messages have arrived twice than `docs/durability.md` allows for so many faults of nodes.
+#[track_caller]
+pub fn demand_few_repeats(twice: usize, faults: usize) {
+    Harm::Repeated.rule_out(|| assert!(twice <= faults * UNDER_WAY_MAX, "REPEATED: {twice} arrived twice"));
+}
+
 /// Ids of messages that got a `250` after the mail data.
 #[derive(Default)]
 pub struct Ledger {

@@ -23,6 +23,10 @@ fn is_first_run(name: &str) -> bool {
 #[test] fn loses_once() { Harm::Lost.rule_out(|| assert!(!is_first_run("loses_once"))); }
 #[test] fn relays_once() { assert!(!is_first_run("relays_once") || harm::is_expected("250 2.1.5", "550 5.7.54")); }
 #[test] fn defers_once() { assert!(!is_first_run("defers_once") || harm::is_expected("421 4.3.2", "550 5.7.54")); }
+#[test] fn crashes_once() {
+    let script = if is_first_run("crashes_once") { "kill -SEGV $$" } else { "true" };
+    harm::demand_no_crash("n1", std::process::Command::new("sh").args(["-c", script]).status().unwrap());
+}
 mod spool { #[test] fn breaks_once() { assert!(!super::is_first_run("breaks_once")); } }
 "#;
 
@@ -69,6 +73,7 @@ fn only_a_harmless_failure_gets_one_repeat() {
         ("fails_always", false, 2, "FAILED: fails_always, twice\n"),
         ("loses_once", false, 1, "FAILED: loses_once, without a repeat: it has found harm (Lost)\n"),
         ("relays_once", false, 1, "FAILED: relays_once, without a repeat: it has found harm (Relayed)\n"),
+        ("crashes_once", false, 1, "FAILED: crashes_once, without a repeat: it has found harm (Panic)\n"),
         ("breaks_once", false, 1, "FAILED: spool::breaks_once, without a repeat"),
         ("no_such_test", false, 0, ""),
     ] {

@@ -15,7 +15,7 @@ use posthouse_tests::dice::{Dice, is_full};
 use posthouse_tests::faults::disk::Disk;
 use posthouse_tests::faults::netns::Lab;
 use posthouse_tests::faults::strikes::{in_rotation, node_address};
-use posthouse_tests::ledger::Ledger;
+use posthouse_tests::ledger::{Ledger, demand_few_repeats};
 use posthouse_tests::stalls::{ran_since, undisturbed};
 use posthouse_tests::{Ability, Device, Outcome, TestCluster, needs, until};
 use rustix::process::Signal;
@@ -214,6 +214,7 @@ fn the_next_device_is_served_after_every_fault() {
     (0..fronts).for_each(|_| drill.kill_front(&mut cluster));
     let (blows, promised) = (rounds * nodes.len() * 4, drill.ledger.promised());
     let twice = drill.ledger.settle(&cluster, Duration::from_secs(120));
+    demand_few_repeats(twice, blows);
     println!(
         "DRILLS {blows} blows, {} drains, {fronts} fronts killed: slowest new device {} ms; messages under way at a blow kept \
          {} of {blows}; promised {promised}, lost 0, twice {twice}",

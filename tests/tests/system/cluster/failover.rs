@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::cluster::{START, Stage};
+use posthouse_tests::ledger::demand_few_repeats;
 use posthouse_tests::stalls::{ran_since, undisturbed};
 use posthouse_tests::{Device, Ledger, Outcome, TestCluster, until};
 use rustix::process::Signal;
@@ -85,6 +86,7 @@ fn nothing_is_lost_by_a_kill_and_a_drain() {
     }
     let ledger = Arc::into_inner(ledger).unwrap().into_inner().unwrap();
     let duplicates = ledger.settle(&cluster, Duration::from_secs(120));
+    demand_few_repeats(duplicates, 1);
     let failed = failed.lock().unwrap();
     println!(
         "messages {}, promised {}, lost 0, duplicates {duplicates}, failed sessions {}",

@@ -16,6 +16,7 @@ use posthouse_tests::clients::never_retry::{OnDrop, Tally};
 use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::strikes::{Kill, in_rotation};
+use posthouse_tests::ledger::demand_few_repeats;
 use posthouse_tests::stalls::ran_since;
 use posthouse_tests::{Device, Outcome, TestCluster, free_port, needs, until};
 use serde_json::Value;
@@ -50,6 +51,7 @@ fn replaced_and_removed_nodes_fail_no_device() {
     let (tried, failed) = (tally.tried.into_inner(), tally.failed.into_inner().unwrap());
     let was_on_lost_disk = |id: &str| kills.iter().any(|kill| kill.had(&taken[id].0, taken[id].1));
     let (twice, lost) = ledger.settle_except(&cluster, Duration::from_secs(60), was_on_lost_disk);
+    demand_few_repeats(twice, kills.len());
     println!(
         "MEMBERS {replacements} nodes replaced, 2 removed; messages {tried}, promised {}, lost 0, twice {twice}; \
          sessions broken by kills {}, messages lost with {replacements} destroyed disks {lost}; the slowest banner came \

@@ -15,6 +15,7 @@ use posthouse_tests::clients::never_retry::{OnDrop, Tally};
 use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::strikes::in_rotation;
+use posthouse_tests::ledger::demand_few_repeats;
 use posthouse_tests::released::previous_program;
 use posthouse_tests::stalls::{ran_since, undisturbed};
 use posthouse_tests::{Ctl, Proc, TestCluster, binary, free_port, needs, until};
@@ -138,6 +139,7 @@ fn a_rolling_upgrade_and_back_fails_no_device() {
     assert_traced(&cluster, BACK, &for_old);
     assert_counted(&cluster, waiting.len() + for_old.len());
     let twice = ledger.settle(&cluster, Duration::from_secs(60));
+    demand_few_repeats(twice, restarts);
     println!(
         "UPGRADE {restarts} restarts with another version; messages {tried}, refused {}, lost 0, twice {twice}; the slowest \
          banner came after {} ms; the last term is {}",

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use posthouse_tests::clients::visitor::{CONSOLE, Page, Visitor};
+use posthouse_tests::harm::is_expected;
 use posthouse_tests::{TestCluster, Wire, claims, needs};
 
 use super::site::send;
@@ -60,7 +61,7 @@ fn a_wrong_password_leads_to_the_login(site: &Site) {
 fn a_wrong_sender_has_a_command_that_helps(site: &Site) {
     let mail =
         || site.logged_in("127.0.44.3", &site.cluster.password).command("MAIL FROM:<mfp@printer.local>").unwrap();
-    assert!(mail().starts_with("550 5.7.60"));
+    assert!(is_expected(&mail(), "550 5.7.60"));
     let page = site.refused("127.0.44.3");
     let cure = &page.has(200, &["may not send as mfp@printer.local", "Edit the login"]).all_commands()[0];
     site.cluster.ctl.says(cure, 0, &[]);

@@ -15,15 +15,14 @@ use posthouse_tests::cluster::{Place, Proc, Stage, binary, free_port, front_file
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::netns::{Lab, inside};
 use posthouse_tests::faults::strikes::{Loss, Striker, in_rotation, node_address};
+use posthouse_tests::ledger::demand_few_repeats;
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Ability, Harm, Outcome, TestCluster, needs, until};
+use posthouse_tests::{Ability, Outcome, TestCluster, needs, until};
 
 /// Number of parallel devices: enough for somewhat more than the minimum rate of a full run.
 const DEVICES: usize = 30;
 /// The same in CI.
 const FEW_DEVICES: usize = 12;
-/// Deliveries that a lost node had under way, at most: nine on each connection to the only next hop.
-const UNDER_WAY_MAX: usize = 9 * 20;
 
 const FRONT: Ipv4Addr = Ipv4Addr::new(10, 98, 25, 21);
 const SECOND_FRONT: Ipv4Addr = Ipv4Addr::new(10, 98, 25, 22);
@@ -118,9 +117,7 @@ fn storm(devices: usize, lasts: Duration) {
         ledger.promised(),
         failed.len() - broken,
     );
-    Harm::Repeated.rule_out(|| {
-        assert!(duplicates <= (kills.len() + losses.len()) * UNDER_WAY_MAX, "{duplicates} arrived twice");
-    });
+    demand_few_repeats(duplicates, kills.len() + losses.len());
     let is_due = |message: &&Failed| {
         kills.iter().any(|kill| kill.broke(message)) || losses.iter().any(|absence| absence.broke(message))
     };

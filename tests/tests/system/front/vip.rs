@@ -13,6 +13,7 @@ use posthouse_tests::clients::never_retry::{Failed, OnDrop, Tally};
 use posthouse_tests::cluster::{Place, Stage, front_files};
 use posthouse_tests::faults::netns::{INTERFACE, Lab, in_namespace, inside, run};
 use posthouse_tests::faults::strikes::{Striker, node_address};
+use posthouse_tests::ledger::demand_few_repeats;
 use posthouse_tests::stalls::{between, disturbed, ran_since, undisturbed};
 use posthouse_tests::{Ability, Device, Outcome, Proc, TestCluster, binary, needs, try_http_get, until};
 use rustix::process::{Pid, Signal, kill_process};
@@ -650,6 +651,7 @@ fn kill_fronts(count: usize, between: Duration) {
     let rate = tried as f64 / took.as_secs_f64();
     let ledger = tally.ledger.into_inner().unwrap();
     let twice = ledger.settle(&pair.cluster, Duration::from_secs(120));
+    demand_few_repeats(twice, striker.kills.len());
     let broken = failed.iter().filter(|failed| matches!(failed.outcome, Outcome::Broken(_))).count();
     println!(
         "VIP  {} s: {} fronts and {} nodes killed, {} strikes in all, under {tried} messages ({rate:.0} a second): \

@@ -8,6 +8,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use posthouse_tests::clients::tls_dialog::{Talk, Waiting};
 use posthouse_tests::cluster::START;
+use posthouse_tests::harm::is_expected;
 use posthouse_tests::tools::python;
 use posthouse_tests::{TestCluster, Wire, needs, repository, until};
 use rustix::process::Signal;
@@ -69,7 +70,7 @@ fn revoked_passwords_end_open_sessions() {
     std::fs::write(&hold, "").unwrap();
     let heard = held.finish();
     assert!(heard.replies[5].starts_with("250 2.1.0"), "before: {heard:?}");
-    assert!(heard.last().starts_with("530 5.7.57"), "its password has ended: {heard:?}");
+    assert!(is_expected(heard.last(), "530 5.7.57"), "its password has ended: {heard:?}");
     let heard = Talk::starttls(cluster.submission).say(&["EHLO d.example", &plain(&cluster.user, &old)]);
     assert!(heard.last().starts_with(WRONG), "{heard:?}");
     assert_eq!(ctl.run(&["credential", "test", &cluster.user, "--password-file", &old_file]).status.code(), Some(1));
@@ -83,7 +84,7 @@ fn revoked_passwords_end_open_sessions() {
     );
     ctl.ok(&["credential", "disable", &cluster.user]);
     std::fs::write(&hold, "").unwrap();
-    assert!(held.finish().last().starts_with("530 5.7.57"));
+    assert!(is_expected(held.finish().last(), "530 5.7.57"));
     let heard = Talk::starttls(cluster.submission).say(&["EHLO d.example", &plain(&cluster.user, &new)]);
     assert!(heard.last().starts_with(WRONG), "a disabled credential looks like a wrong password: {heard:?}");
     ctl.ok(&["credential", "enable", &cluster.user]);
@@ -96,7 +97,7 @@ fn revoked_passwords_end_open_sessions() {
         &plain(&cluster.user, &new),
         "MAIL FROM:<boss@other.example>",
     ]);
-    assert!(heard.last().starts_with("550 5.7.60 SMTP; Client does not have permissions"), "{heard:?}");
+    assert!(is_expected(heard.last(), "550 5.7.60 SMTP; Client does not have permissions"), "{heard:?}");
     assert_eq!(ctl.fails(&["credential", "create", "nobody", "--generate"]).0, 2);
 
     // Source addresses, connectors and expiry of a credential are enforced.
@@ -220,11 +221,11 @@ fn scram_and_client_certificates_work_if_offered() {
     assert!(heard.replies[3].contains("EXTERNAL"), "{heard:?}");
     assert!(heard.last().starts_with("250 2.1.5"), "its certificate alone lets it relay: {heard:?}");
     let heard = with("printer7", &["EHLO d.example", "AUTH EXTERNAL =", "MAIL FROM:<boss@other.example>"]);
-    assert!(heard.replies[4].starts_with(OK) && heard.last().starts_with("550 5.7.60"), "{heard:?}");
+    assert!(heard.replies[4].starts_with(OK) && is_expected(heard.last(), "550 5.7.60"), "{heard:?}");
     for stranger in ["stranger", "forged", "server"] {
         let heard = with(stranger, &mail[..2]);
         assert!(!heard.replies[3].contains("EXTERNAL"), "{stranger}: {heard:?}");
-        assert!(heard.last().starts_with("530 5.7.57"), "{stranger}: {heard:?}");
+        assert!(is_expected(heard.last(), "530 5.7.57"), "{stranger}: {heard:?}");
     }
     let listed =
         ctl.until_it_says("session refused -o wide", "printer7.corp.example did not count: it is not for clients");
@@ -251,7 +252,7 @@ fn scram_and_client_certificates_work_if_offered() {
         proxy(&Talk { before: vec![named.to_owned()], ..starttls }, &mail[..2]),
     ] {
         assert!(!heard.replies[heard.replies.len() - 2].contains("EXTERNAL"), "{heard:?}");
-        assert!(heard.last().starts_with("530 5.7.57"), "{heard:?}");
+        assert!(is_expected(heard.last(), "530 5.7.57"), "{heard:?}");
     }
     // A session authenticated by a certificate ends when the certificate or its authority is removed.
     let leader = cluster.leader();
@@ -271,7 +272,7 @@ fn scram_and_client_certificates_work_if_offered() {
         ctl.ok(&["credential", "set", "printer7", "--certificate", pattern]);
     };
     let heard = held(&|| certificate("dns:another.corp.example"));
-    assert!(heard.replies[4].starts_with("250") && heard.last().starts_with("530 5.7.57"), "{heard:?}");
+    assert!(heard.replies[4].starts_with("250") && is_expected(heard.last(), "530 5.7.57"), "{heard:?}");
     certificate("dns:printer7.corp.example");
     // The node gets this change only while `MAIL` waits for a confirmation of its state, which is over 5 s old.
     let heard = held(&|| {
@@ -284,17 +285,17 @@ fn scram_and_client_certificates_work_if_offered() {
         process.signal(Signal::CONT);
     });
     cluster.wait_healthy();
-    assert!(heard.replies[4].starts_with("250") && heard.last().starts_with("530 5.7.57"), "{heard:?}");
+    assert!(heard.replies[4].starts_with("250") && is_expected(heard.last(), "530 5.7.57"), "{heard:?}");
     ctl.ok(&["tls", "client-ca", "set", "--cert", &file("ca.crt")]);
     // It also ends when the connector stops accepting certificates for login.
     let offer = |mechanisms: &str| _ = ctl.ok(&["connector", "set", "submission", "--auth-mechanism", mechanisms]);
     let heard = held(&|| offer("tls,basic_auth,basic_auth_require_tls"));
-    assert!(heard.replies[4].starts_with("250") && heard.last().starts_with("530 5.7.57"), "{heard:?}");
+    assert!(heard.replies[4].starts_with("250") && is_expected(heard.last(), "530 5.7.57"), "{heard:?}");
     offer(mechanisms);
     // To revoke a certificate, disable the credential.
     ctl.ok(&["credential", "disable", "printer7"]);
     let heard = with("printer7", &mail[..2]);
-    assert!(heard.last().starts_with("530 5.7.57"), "{heard:?}");
+    assert!(is_expected(heard.last(), "530 5.7.57"), "{heard:?}");
     // A device with an unknown certificate can still log in with its password.
     let login = plain(&cluster.user, &cluster.password);
     assert!(with("forged", &["EHLO d.example", &login]).last().starts_with(OK));
@@ -303,7 +304,7 @@ fn scram_and_client_certificates_work_if_offered() {
     let fingerprint = format!("sha256:{}", std::fs::read_to_string(file("factory.sha256")).unwrap().trim());
     ctl.ok(&["credential", "create", "printer17", "--sender", "@corp.example", "--certificate", &fingerprint]);
     let heard = with("factory", &["EHLO d.example", mail[1], &login]);
-    assert!(!heard.replies[3].contains("EXTERNAL") && heard.replies[4].starts_with("530 5.7.57"), "{heard:?}");
+    assert!(!heard.replies[3].contains("EXTERNAL") && is_expected(&heard.replies[4], "530 5.7.57"), "{heard:?}");
     assert!(heard.last().starts_with(OK), "{heard:?}");
     assert_eq!(ctl.json(&["credential", "show", "printer7"])["certificates"], json!(["dns:printer7.corp.example"]));
 }
@@ -321,7 +322,7 @@ fn every_auth_exchange_gets_its_answer() {
     assert!(!bare.command("EHLO d.example").unwrap().contains("AUTH"));
     let refused = "504 5.7.4 Unrecognized authentication type, encryption is required: use STARTTLS";
     assert!(bare.command(&good).unwrap().starts_with(refused));
-    assert!(bare.command("MAIL FROM:<a@corp.example>").unwrap().starts_with("530 5.7.57"), "it was not logged in");
+    assert!(is_expected(&bare.command("MAIL FROM:<a@corp.example>").unwrap(), "530 5.7.57"), "it was not logged in");
 
     let rows: [(&str, &str); 14] = [
         ("AUTH PLAIN =", "501 5.5.2"),
@@ -352,7 +353,7 @@ fn every_auth_exchange_gets_its_answer() {
     let heard =
         Talk { before: vec![good.clone(), mail.clone(), "RSET".into()], ..in_clear }.say(&["EHLO d.example", &mail]);
     assert!(heard.replies[2].starts_with(OK) && heard.replies[3].starts_with("250"), "{heard:?}");
-    assert!(heard.last().starts_with("530 5.7.57"), "{heard:?}");
+    assert!(is_expected(heard.last(), "530 5.7.57"), "{heard:?}");
     let heard = Talk::starttls(cluster.submission).say(&["EHLO d.example", &good, &good, "RSET", &good]);
     assert!(heard.replies[4].starts_with(OK) && heard.replies[5].starts_with("503 5.5.1"), "{heard:?}");
     assert!(heard.last().starts_with("503 5.5.1"));

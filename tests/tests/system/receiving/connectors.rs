@@ -120,7 +120,7 @@ fn a_new_connector_works_on_every_node() {
     ] {
         cluster.ctl.ok(&["connector", "set", "erp", "--relay", relay, "--yes"]);
         let told = next();
-        assert!(told[0].starts_with(mail) && told[1].starts_with(rcpt), "--relay {relay}: {told:?}");
+        assert!(is_expected(&told[0], mail) && is_expected(&told[1], rcpt), "--relay {relay}: {told:?}");
     }
 
     // An address with an expiry date: after it, the address is still listed and may do what others may.

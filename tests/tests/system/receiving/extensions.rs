@@ -8,6 +8,7 @@ use std::net::{SocketAddr, TcpListener};
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::load::digest;
 use posthouse_tests::cluster::START;
+use posthouse_tests::harm::is_expected;
 use posthouse_tests::{NextHop, TestCluster, claims, free_port, http_get, until};
 
 fn connect(source: &str, target: SocketAddr) -> Dialog {
@@ -20,7 +21,7 @@ fn connect(source: &str, target: SocketAddr) -> Dialog {
 #[track_caller]
 fn say(dialog: &mut Dialog, line: &str, expected: &str) -> String {
     let reply = dialog.command(line).unwrap();
-    assert!(reply.starts_with(expected), "{line}: {reply}");
+    assert!(is_expected(&reply, expected), "{line}: {reply}");
     reply
 }
 
@@ -209,10 +210,10 @@ fn xclient_works_for_listed_proxies_only(cluster: &TestCluster) {
         let mut dialog = connect("127.0.7.1", node.smtp);
         assert!(say(&mut dialog, "EHLO filter.example", "250").contains("XCLIENT NAME ADDR PORT PROTO HELO LOGIN"));
         say(&mut dialog, &format!("XCLIENT ADDR={client}"), "220");
-        assert!(rcpt(&mut dialog).starts_with(expected), "{client}");
+        assert!(is_expected(&rcpt(&mut dialog), expected), "{client}");
         say(&mut dialog, "RSET", "250");
         say(&mut dialog, "XCLIENT ADDR=127.0.31.7", "550 5.7.0");
-        assert!(rcpt(&mut dialog).starts_with(expected), "{client}");
+        assert!(is_expected(&rcpt(&mut dialog), expected), "{client}");
     }
     // Message tracking names the client.
     let mut dialog = connect("127.0.7.1", node.smtp);
@@ -234,7 +235,7 @@ fn xclient_works_for_listed_proxies_only(cluster: &TestCluster) {
         assert!(!ehlo.contains("XCLIENT"), "{ehlo}");
         say(&mut stranger, "XCLIENT ADDR=127.0.31.7", "550 5.7.0");
         let expected = if source == "127.0.9.9" { "550 5.7.54" } else { "250 2.1.5" };
-        assert!(rcpt(&mut stranger).starts_with(expected), "{source}");
+        assert!(is_expected(&rcpt(&mut stranger), expected), "{source}");
     }
     assert_eq!(metric(node.http, "posthouse_inbound_xclient_total{result=\"refused\"}"), Some(4));
     assert_eq!(metric(node.http, "posthouse_inbound_xclient_total{result=\"ok\"}"), Some(4));

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
+use posthouse_tests::harm::is_expected;
 use posthouse_tests::tools::python;
 use posthouse_tests::{Harm, TestCluster, needs, repository};
 use serde_json::Value;
@@ -117,7 +118,7 @@ fn clients_relay_as_permitted() {
     // The credential may send only as its own domain.
     let foreign = [&login[..], &["--mode", "starttls", "--mail-from", "boss@other.example"]].concat();
     let (code, reply) = client.smtplib(cluster.submission, "127.0.9.9", "foreign", &foreign);
-    assert!(code == 550 && reply.starts_with("5.7.60"), "{code} {reply}");
+    assert!(is_expected(&format!("{code} {reply}"), "550 5.7.60"), "{code} {reply}");
 
     // A wrong password.
     std::fs::write(cluster.path().join("wrong"), "not the password").unwrap();
@@ -130,7 +131,7 @@ fn clients_relay_as_permitted() {
     // Without a login, 587 accepts no message.
     let ca = [login[4], login[5], "--mode", "starttls"];
     let (code, reply) = client.smtplib(cluster.submission, "127.0.31.7", "anonymous", &ca);
-    assert!(code == 530 && reply.starts_with("5.7.57"), "{code} {reply}");
+    assert!(is_expected(&format!("{code} {reply}"), "530 5.7.57"), "{code} {reply}");
 
     // No log contains the password.
     let logs: String = cluster.procs.iter().flatten().map(posthouse_tests::Proc::log_text).collect();

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use posthouse_tests::clients::tls_dialog::{Talk, Waiting};
 use posthouse_tests::cluster::START;
+use posthouse_tests::harm::is_expected;
 use posthouse_tests::tools::days_later;
 use posthouse_tests::{TestCluster, claims, http_get, needs, until};
 
@@ -448,7 +449,7 @@ fn tls_survives_fragments_and_injection(cluster: &TestCluster) {
     assert!(!heard.replies[4].contains("STARTTLS") && heard.replies[4].contains("AUTH"), "{heard:?}");
     // A second EHLO is not needed, and a sender has no other rights without it.
     let heard = Talk::starttls(node.submission).say(&["MAIL FROM:<a@corp.example>"]);
-    assert!(heard.last().starts_with("530 5.7.57"), "{heard:?}");
+    assert!(is_expected(heard.last(), "530 5.7.57"), "{heard:?}");
 
     // close_notify within mail data, then the end of the data in cleartext: no message.
     let talk = Talk { source: Some("127.0.31.7".into()), ..Talk::starttls(node.smtp) };
