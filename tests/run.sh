@@ -287,6 +287,8 @@ full() {
     for part in "$@"; do
         parts | cut -d' ' -f1 | grep -qxF -- "$part" || misuse "unknown part $part"
     done
+    # A part that has left out cells or claims has not passed.
+    unset POSTHOUSE_CELLS POSTHOUSE_CLAIM
     commit=$(clean_commit)
     [ $# != 0 ] || mapfile -t chosen < <(open_parts)
     if [ ${#chosen[@]} != 0 ]; then
@@ -310,7 +312,6 @@ full() {
 
     open=$(open_parts | xargs)
     echo "Parts that have not passed on this commit: ${open:-none}"
-    [ -z "$commit" ] || (cd "$passed_parts/$commit" 2>/dev/null && grep -H . -- *) || true
     return $status
 }
 

@@ -30,14 +30,18 @@ clean_commit() {
 }
 
 # note_part PART COMMIT: notes that the part has passed on the commit with which the run began, unless the files differ from
-# that commit. Standard input has what the part has skipped, and its flaky tests.
+# that commit. Standard input has the remarks of the gate about the part.
 note_part() {
+    if grep -E '^(SKIPPED|FLAKY)'; then
+        echo "The part $1 stays open, because of these tests."
+        return
+    fi
     if [ -z "$2" ] || [ "$2" != "$(clean_commit)" ]; then
         echo "The part $1 has passed. That is not noted, because the files differ from a commit."
         return
     fi
     mkdir -p "$passed_parts/$2"
-    cat >"$passed_parts/$2/$1"
+    touch "$passed_parts/$2/$1"
 }
 
 # The parts that have not passed on the files as they are.

@@ -99,6 +99,8 @@ fn a_part_has_passed_only_for_its_commit() {
     assert!(is_open_after(&format!("echo 2 >file; {pass}; git checkout -q file")), "changed before the run");
     let changed = "began=$(clean_commit); echo 2 >file; note_part times $began; git checkout -q file";
     assert!(is_open_after(changed), "changed during the run");
+    assert!(is_open_after(&format!("echo 'FLAKY: name' | {pass}")), "a flaky test");
+    assert!(is_open_after(&format!("echo 'SKIPPED name: needs root' | {pass}")), "a skipped test");
     assert!(!is_open_after(pass));
     assert!(is_open_after("echo 2 >file"), "changed after the run");
     assert!(is_open_after(commit), "another commit");
