@@ -143,8 +143,8 @@ impl Calm {
         self.has_absent(status) && (status.voters < 3 || status.warnings.iter().any(waits))
     }
 
-    /// virtual-machines.md: a message whose only copy returns with an old disk waits for a release, which is outside the
-    /// model.
+    /// virtual-machines.md: a message whose only copy returns with an old or replaced disk waits for a release, which is
+    /// outside the model.
     fn stays_in_quarantine(&self, message: &Message) -> bool {
         self.world.plan.scope == Scope::Model
             && !message.has_had_two()
@@ -259,8 +259,8 @@ impl Calm {
             let is_named = |host: usize| {
                 status.members.iter().any(|one| one.name == self.world.hosts[host].name && one.quarantined > 0)
             };
-            // Other faults can take the report, or the record that names the sender.
-            let is_reported = !self.world.plan.is_story_alone
+            // durability.md: a message is lost with its only copy, which also names the sender.
+            let is_reported = !self.world.plan.is_story_alone && !message.has_had_two()
                 || message.records.values().any(|record| record.is_report && record.is_quarantined)
                 || message.untold().iter().all(|to| !to.ends_with(next_hop::LATER));
             let may_stay = |host: usize, record: &Record| {

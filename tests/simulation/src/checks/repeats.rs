@@ -46,7 +46,9 @@ pub(super) fn on_end_of_mail_data(number: usize, host: usize) {
     let Some((_, later)) = later else { return };
     let message = message(number);
     // replication.md, "Rare duplicates": a node starts again with a failed disk from which another node has read.
-    let may_have_been_read = !message.wants_copy && message.faults_on(host) > 0 && !super::is_story_alone();
+    let has_failed_disk = |fault: &Struck| fault.is_on(host) && fault.effect == Effect::FailsWrites;
+    let may_have_been_read =
+        !message.wants_copy && message.faults().iter().any(has_failed_disk) && !super::is_story_alone();
     if !may_have_been_read {
         let (name, later) = (host::name(host), host::name(later));
         fail(Check::One, Some(number), &format!("is sent by {name} after {later} has become its owner"));
@@ -106,5 +108,8 @@ fn cause(message: &Message, deliveries: &[Delivery], host: usize) -> Option<(&'s
         unused.find_map(|fault| deliveries.iter().find_map(|first| Some((row(fault, first)?, Some(fault.number)))));
     let resent_ms = message.order.and_then(|order| order.resent_ms()).filter(|_| !super::is_story_alone());
     let is_interrupted = |at_ms: u64| reaching.iter().any(|one| one.until_ms >= at_ms.saturating_sub(SETTLED_MS));
+    // A message gets one order, so only one resend can be interrupted.
+    let is_by_resend = |two: &[Delivery]| two[0].replied_ms.is_some() && two[1].caused_by.is_none();
+    let resent_ms = resent_ms.filter(|_| !deliveries.windows(2).any(is_by_resend));
     found.or_else(|| resent_ms.is_some_and(is_interrupted).then_some(("a resend was interrupted", None)))
 }
