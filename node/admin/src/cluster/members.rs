@@ -49,14 +49,16 @@ impl Others {
     }
 }
 
-/// Asks every voter except `id` whether it answers.
+/// Asks every voter except `id` whether it answers. A voter that is stopping or leaving is about to be silent.
 async fn others(context: &Context, id: u64) -> Others {
     let view = context.view();
     let voters = view.state.members.values().map(|found| &found.value);
     let voters: Vec<Member> = voters.filter(|one| one.id != id && one.role == MemberRole::Voter).cloned().collect();
     let answers = futures_util::future::join_all(voters.iter().map(|voter| member_status(context, voter))).await;
     let mut others = Others { voters: voters.len(), answering: Vec::new() };
-    let answering = voters.into_iter().zip(answers).filter(|(_, answer)| answer.as_ref().is_some_and(can_vote));
+    let is_stopping = |answer: &v1::MemberStatusReply| answer.mail.as_ref().is_some_and(|mail| mail.is_stopping);
+    let stays = |answer: &v1::MemberStatusReply| can_vote(answer) && !is_stopping(answer);
+    let answering = voters.into_iter().zip(answers).filter(|(_, answer)| answer.as_ref().is_some_and(stays));
     others.answering.extend(answering.map(|(voter, _)| voter.name));
     others
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::cluster::START;
 use posthouse_tests::faults::strikes::in_rotation;
-use posthouse_tests::{Device, Outcome, TestCluster, claims, until};
+use posthouse_tests::{Device, Outcome, TestCluster, Wire, claims, until};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -39,6 +39,27 @@ fn a_silent_peer_keeps_no_node_from_joining_again() {
     own.says("node leave --force --yes", 0, &[]);
     own.says(&format!("node add --token {token}"), 0, &[]);
     cluster.wait_healthy();
+}
+
+#[test]
+#[ignore = "extended: a quick test covers its subject"]
+fn a_node_may_not_leave_while_another_node_leaves() {
+    let cluster = TestCluster::start();
+    cluster.settled();
+    // A message that is under way keeps the first node running.
+    let mut device = Wire::greeted("127.0.31.7", cluster.nodes[1].smtp).unwrap();
+    device.expect_to("MAIL FROM:<scan@corp.example>", "250").unwrap();
+    device.expect_to("RCPT TO:<anna@corp.example>", "250").unwrap();
+    device.expect_to("DATA", "354").unwrap();
+    let log = || cluster.procs[1].as_ref().unwrap().log_text();
+
+    let first = cluster.own_ctl(1);
+    std::thread::scope(|scope| {
+        scope.spawn(|| first.says("node leave --yes", 0, &[]));
+        until(START, "the first node leaves", || log().contains("draining").then_some(()));
+        cluster.own_ctl(2).says("node leave --yes", 1, &["PH-NODE-019"]);
+        drop(device);
+    });
 }
 
 /// What the history has, the oldest first.
