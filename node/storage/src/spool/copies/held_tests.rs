@@ -219,6 +219,23 @@ async fn no_part_of_a_copy_with_wrong_content_is_given_away() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_repair_keeps_the_content_of_a_parked_copy() {
+    let dirs = dirs();
+    let Copied { second, id, .. } = Copied::start(&dirs).await;
+    let parked = Disposal::Park(RecordKey::Copy(OWNER), UnknownCopy::OlderThanTracking);
+    second.copies().dispose((1, None), "n1", vec![(id, parked)]).await.unwrap();
+    second.close().await;
+    drop(second);
+
+    let path = dirs[1].path().to_owned();
+    let report = run_blocking(move || repair(&path, "then")).await.unwrap();
+    std::fs::remove_dir_all(report.kept).unwrap();
+    let second = open_second(dirs[1].path()).await;
+    assert!(second.quarantine().resolve(id, NOW, true, "admin").await.unwrap());
+    assert_eq!(read(&second, id).await.unwrap().len(), 300_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_parked_copy_waits_for_an_administrator() {
     let dirs = dirs();
     let Copied { second, id, .. } = &Copied::start(&dirs).await;

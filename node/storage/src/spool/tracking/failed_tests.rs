@@ -29,6 +29,22 @@ async fn recipients(spool: &Spool, id: MessageId) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_repair_keeps_failed_messages() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("spool");
+    let (spool, _) = open(&path).await;
+    let id = fail(&spool, b"scan", NOW).await;
+    spool.close().await;
+    drop(spool);
+
+    let to_repair = path.clone();
+    run_blocking(move || repair(&to_repair, "then")).await.unwrap();
+    let (spool, _) = open(&path).await;
+    assert_eq!(kept(&spool).await, [id]);
+    assert!(spool.copies().examine(vec![id], true).await[0].is_whole);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failed_message_is_kept_over_a_restart_and_resent_once() {
     let dir = tempfile::tempdir().unwrap();
     let (spool, _) = open(dir.path()).await;

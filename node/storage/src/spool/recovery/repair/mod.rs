@@ -6,7 +6,7 @@
 //!
 //! The damaged spool is kept unchanged beside the new one. Checksums decide whether a message is complete, here and
 //! again after the next start, which quarantines the others. Messages that tracking shows as completed are not
-//! delivered again.
+//! delivered again; failed messages stay kept.
 
 mod blobs;
 mod swap;
@@ -216,11 +216,17 @@ impl Sources {
         let mut ids: BTreeSet<MessageId> = completed.keys().copied().collect();
         self.for_each(META, |stored, _| ids.extend(id_of(stored).filter(|_| stored.len() == ID_BYTES)));
         for id in ids {
-            if completed.get(&id) == Some(&true) {
+            if let Some(entry) = store.quarantined(id)? {
+                // The quarantine has the chunks of damaged messages, and not the chunks of a parked copy.
+                let chunks = entry.record.filter(|_| entry.is_parked).map_or(0, |record| record.chunks);
+                self.write_chunks(&store, id, chunks)?;
                 continue;
             }
+            let is_completed = completed.get(&id) == Some(&true);
             match self.record(id) {
+                Some(record) if is_completed && !is_kept(&record) => {}
                 Some(record) => self.write_message(&store, id, &record, &mut report)?,
+                None if is_completed => {}
                 None => report.lost.push(id),
             }
         }
@@ -246,17 +252,22 @@ impl Sources {
 
     fn write_copy(&self, store: &Store, stored: &[u8], value: &[u8]) -> Result<(), SpoolError> {
         if let Some((id, chunks)) = copied_chunks(stored, value) {
-            for chunk in 0..chunks {
-                // The check after the start finds what is missing.
-                let Some(bytes) = self.chunk(id, chunk) else { continue };
-                let mut batch = WriteBatch::default();
-                batch.put_cf(&store.family(BODY)?, chunk_key(id, chunk), bytes);
-                store.write(batch, false)?;
-            }
+            self.write_chunks(store, id, chunks)?;
         }
         let mut batch = WriteBatch::default();
         batch.put(stored, value);
         store.write(batch, false)
+    }
+
+    fn write_chunks(&self, store: &Store, id: MessageId, chunks: u32) -> Result<(), SpoolError> {
+        for chunk in 0..chunks {
+            // The check after the start finds what is missing.
+            let Some(bytes) = self.chunk(id, chunk) else { continue };
+            let mut batch = WriteBatch::default();
+            batch.put_cf(&store.family(BODY)?, chunk_key(id, chunk), bytes);
+            store.write(batch, false)?;
+        }
+        Ok(())
     }
 
     /// Copies message tracking and quarantine. Returns the messages in them, and whether each is completed.
@@ -320,6 +331,11 @@ impl Sources {
         }
         Ok(())
     }
+}
+
+/// Whether a record is of a message that has failed, and is kept.
+fn is_kept(stored: &[u8]) -> bool {
+    MessageRecord::decode(stored).is_ok_and(|record| record.kept_since_ms.is_some())
 }
 
 fn with_ending(dir: &Path, ending: &str) -> io::Result<Vec<PathBuf>> {
