@@ -28,6 +28,13 @@ pub(crate) fn may_have_last_copy(host: usize) -> bool {
     messages().iter().any(|message| is_at_risk(message))
 }
 
+/// Begins the count of a loss for the messages of a machine that leaves. Their records stay there, as leftovers.
+pub(crate) fn note_leaving(host: usize) {
+    for message in messages().iter().filter(|message| message.records.keys().any(|key| key.0 == host)) {
+        with_message(message.number, |message| message.has_lost_copy = true);
+    }
+}
+
 /// Ends the count of a loss for each message that has two copies again.
 pub(crate) fn note_recoveries() {
     let leaving = reach::lacking_data(&[]);

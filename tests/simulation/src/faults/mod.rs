@@ -15,8 +15,8 @@ use posthouse_simulated_machine::true_ms;
 
 use self::kinds::Kind;
 use crate::checks::claims::{Check, Scope, fail};
-use crate::checks::places;
 use crate::checks::reach::{self, Effect};
+use crate::checks::{places, spare};
 use crate::host::Host;
 use crate::journal;
 use crate::plan::STORY_MS;
@@ -277,7 +277,10 @@ impl Strike {
             }),
             // The other machines may go on as a second cluster, or with the connectors as they were.
             Effect::BeginsAgain | Effect::Uncopies => reach::ends_when_healed(noted, world.nodes()),
-            Effect::Forgets | Effect::Leaves => reach::ends_when_healed(noted, met),
+            Effect::Forgets | Effect::Leaves => {
+                spare::note_leaving(host.number);
+                reach::ends_when_healed(noted, met);
+            }
             _ => reach::ends(noted),
         }
     }

@@ -15,7 +15,7 @@ use crate::host::Host;
 use crate::outside::administrator::{self, Error, admin, local, member};
 use crate::outside::devices::{self, Mail};
 use crate::outside::{Connector, OUTSIDE, next_hop, withdrawn_device};
-use crate::world::{Stage, sleep};
+use crate::world::{Stage, sleep, until};
 
 /// How long an administrator waits for a queue to move, in a story and otherwise.
 const STORY_PATIENCE_MS: u64 = 60_000;
@@ -75,7 +75,10 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
         }
         Kind::JoinAgain => {
             let _alone = strike.turn_to_leave().await?;
+            let before = host.identity();
             local!(world, host, leave_cluster, v1::LeaveClusterRequest { force: false })?;
+            // As the command does. Until then `status` shows the former member as well.
+            until(PATIENCE_MS, || host.identity() != before).await;
             sleep(lasts_ms).await;
             administrator::join(world, host).await?;
         }
