@@ -319,7 +319,7 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
     let numbers: BTreeSet<usize> =
         NUMBERS.with_borrow(|all| ids.iter().filter_map(|id| all.get(id).copied()).collect());
     let before: Vec<_> = numbers.into_iter().map(message).collect();
-    let is_over_bound = KEPT_BYTES_MAX.get().is_some_and(|bytes_max| own_kept_bytes(host) > bytes_max);
+    let was_over_bound = is_over_bound(host);
     ids.into_iter().for_each(|id| update(host, id, true));
     for before in before {
         let (number, after) = (before.number, message(before.number));
@@ -332,7 +332,7 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
         // An end counts at once, also if other machines still have places: they follow its tombstone.
         match lost {
             // queue.md: at the limit for failed messages, a node deletes the oldest.
-            _ if is_over_bound && ends_failed(&before, &after) => {
+            _ if was_over_bound && ends_failed(&before, &after) => {
                 journal::count("failed messages that made room", 1);
                 with_message(number, |message| message.is_evicted = true);
             }
@@ -341,6 +341,8 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
             }
             // replication.md, invariant 2: the receipt was right when it was given.
             None if is_under_way(after.receipt_struck_ms, host) && is_deletion(&before, &after) => {}
+            // The end reaches the shadow while the owner still writes it.
+            None if is_halved && after.records.iter().any(|(key, one)| one.is_failed && is_over_bound(key.0)) => {}
             None if is_halved => {
                 fail(Check::Two, Some(number), &format!("goes from two places to one by a write of {name}"))
             }
@@ -368,6 +370,10 @@ fn ends_failed(before: &Message, after: &Message) -> bool {
 
 pub(crate) fn set_kept_bytes_max(bytes_max: u64) {
     KEPT_BYTES_MAX.set(Some(bytes_max));
+}
+
+fn is_over_bound(host: usize) -> bool {
+    KEPT_BYTES_MAX.get().is_some_and(|bytes_max| own_kept_bytes(host) > bytes_max)
 }
 
 /// The size of the kept messages that have failed on this machine, and were not taken over from another one.
