@@ -520,7 +520,8 @@ async fn a_damaged_message_is_not_sent_over_its_good_copy() {
         }
         drop(body);
         let link = spool.copies().open_link(1).await.unwrap().unwrap();
-        assert!(!spool.copies().send(vec![id], Vec::new()).await.unwrap());
+        let sent = tokio::time::timeout(Duration::from_secs(30), spool.copies().send(vec![id], Vec::new())).await;
+        assert!(!sent.expect("it is sent, and waits for its confirmation").unwrap());
         assert_eq!(spool.copies().fates(vec![id]).await.unwrap(), [MessageFate::Damaged], "{size}, {wrong:?}");
         while !spool.copies().are_settled() {
             let frame = link.next().await.unwrap();
