@@ -260,7 +260,7 @@ impl Calm {
                 status.members.iter().any(|one| one.name == self.world.hosts[host].name && one.quarantined > 0)
             };
             // durability.md: a message is lost with its only copy, which also names the sender.
-            let is_reported = !self.world.plan.is_story_alone && !message.has_had_two()
+            let is_reported = !self.world.plan.is_story_alone && message.was_struck_alone
                 || message.records.values().any(|record| record.is_report && record.is_quarantined)
                 || message.untold().iter().all(|to| !to.ends_with(next_hop::LATER));
             let may_stay = |host: usize, record: &Record| {

@@ -74,6 +74,8 @@ pub(crate) struct Message {
     failed_on: BTreeMap<u64, usize>,
     /// Whether a fault has taken a place of it or of an NDR, until it has two copies again.
     has_lost_copy: bool,
+    /// A fault has met its records, or those of its NDR, before it had two copies.
+    pub(crate) was_struck_alone: bool,
     /// The recipients that some record has had as failed.
     failed: BTreeSet<String>,
     /// The recipients whose report has had a place.
@@ -210,6 +212,7 @@ pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
             halved_ms: None,
             failed_on: BTreeMap::new(),
             has_lost_copy: false,
+            was_struck_alone: false,
             failed: BTreeSet::new(),
             in_reports: BTreeSet::new(),
             owned_since_ms: BTreeMap::new(),

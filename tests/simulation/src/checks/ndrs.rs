@@ -54,9 +54,8 @@ impl Message {
 
     fn without_ndr(&self) -> Option<&str> {
         let is_deleted = self.order.is_some_and(|ordered| ordered.order == Order::Delete);
-        // durability.md: a message is lost with its only copy.
-        let has_lost_only_copy = !self.has_had_two() && self.struck_ms.is_some();
-        if self.acknowledged_ms.is_none() || is_deleted || has_lost_only_copy {
+        // durability.md: a message is lost with its only copy, and so is an NDR.
+        if self.acknowledged_ms.is_none() || is_deleted || self.was_struck_alone {
             return None;
         }
         // The failure was lost with a disk, so the recipient gets another attempt.

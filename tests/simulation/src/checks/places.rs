@@ -458,6 +458,7 @@ fn compare(host: &Host, is_disk_lost: bool) {
         }
         with_message(before.number, |message| {
             message.has_lost_copy = true;
+            message.was_struck_alone |= !before.has_had_two();
             message.struck_ms = Some(true_ms());
         });
         if !has_lost_place {
