@@ -6,8 +6,17 @@ use std::time::Duration;
 use posthouse_smtp::mail::AddressFilter;
 
 use crate::spool::RecipientState::{Delivered, Failed, Pending};
-use crate::spool::tests::{NOW, new_message, open, outcome, read, store_message, update};
+use crate::spool::tests::{NOW, new_message, open, outcome, read, update};
 use crate::spool::*;
+
+/// A message fails no earlier than it was received.
+async fn store_message(spool: &Spool, bytes: &[u8], recipients: &[&str]) -> MessageId {
+    let mut append = spool.begin();
+    let id = append.id();
+    append.write(bytes.to_vec()).await.unwrap();
+    append.commit(NewMessage { received_at_ms: NOW, ..new_message(recipients) }).await.unwrap();
+    id
+}
 
 async fn attempt(spool: &Spool, id: MessageId, at_ms: i64, states: &[RecipientState]) {
     let outcomes = states.iter().enumerate().map(|(index, state)| outcome(index, *state)).collect();
