@@ -23,6 +23,8 @@ use crate::write::write;
 /// After a change of copies, the members need a moment to compare and check their records.
 const SETTLING_MAX: Duration = Duration::from_secs(3);
 const SETTLING_PAUSE: Duration = Duration::from_millis(250);
+/// A removed leader first hands over, and its successor then changes the voters.
+const REGROUPING_MAX: Duration = Duration::from_secs(5);
 
 /// The voters without one node.
 struct Others {
@@ -37,6 +39,11 @@ impl Others {
 
     fn have_quorum(&self) -> bool {
         self.answering.len() >= self.quorum()
+    }
+
+    /// Whether they are no majority of the voters so far, which include that node.
+    fn need_its_vote(&self) -> bool {
+        self.answering.len() <= self.voters.div_ceil(2)
     }
 
     /// `2 voters remain, 2 of them are needed, and only n1 answers`.
@@ -89,12 +96,13 @@ pub(crate) async fn remove(
             "start the others first; if they are lost for good, see posthouse recover --help",
         )));
     }
+    let is_needed = member.role == MemberRole::Voter && others.need_its_vote();
     let will_empty = when_empty && actor.is_dry_run(options.as_ref());
     let complete_to_ms = match answer {
         None if force => None,
         Some(_) if force => fetch_records(context, &node).await,
         // The removal is a change, and needs a quorum of the voters so far.
-        None if member.role == MemberRole::Voter && others.answering.len() <= others.voters.div_ceil(2) => {
+        None if is_needed => {
             return Err(status(problem(
                 Exit::No,
                 "PH-NODE-016",
@@ -115,7 +123,32 @@ pub(crate) async fn remove(
     {
         context.journal.note_removal(node, at_ms).await;
     }
+    if is_needed && !written.dry_run {
+        await_regrouping(context, &member, others.voters).await?;
+    }
     Ok(written)
+}
+
+/// Waits until the Raft group has taken the vote from a removed node. If the node were switched off earlier, the other
+/// nodes would never have a quorum again.
+async fn await_regrouping(context: &Context, removed: &Member, voters: usize) -> Result<(), Status> {
+    let began = Instant::now();
+    while began.elapsed() < REGROUPING_MAX {
+        let raft = context.raft.status();
+        // The joint membership is the last entry that a removed node gets. Its confirmation is sent during the pause.
+        let is_out = if raft.is_joint { removed.id == context.node_id } else { !raft.voters.contains(&removed.id) };
+        tokio::time::sleep(SETTLING_PAUSE).await;
+        if is_out {
+            return Ok(());
+        }
+    }
+    Err(status(problem(
+        Exit::No,
+        "PH-NODE-015",
+        format!("{} is removed, but the quorum still needs its vote", removed.name),
+        "the voters have not been changed yet",
+        &format!("keep it running until posthousectl status says: {voters}/{voters} nodes vote"),
+    )))
 }
 
 /// Waits a moment until the disk of a node has the last place of no message, and returns as [`fetch_records`] does.

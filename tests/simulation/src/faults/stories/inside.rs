@@ -2,7 +2,7 @@
 
 use super::{ANY, SMALL, Story};
 use crate::faults::FOR_GOOD;
-use crate::faults::Target::{First, Hero, Last, Next, Shadow, Third};
+use crate::faults::Target::{First, Hero, Last, Next, Second, Shadow, Third};
 use crate::faults::kinds::Kind::*;
 use crate::outside::Connector::{Off, Prefer, Require};
 
@@ -79,6 +79,12 @@ pub(crate) const INSIDE: &[Story] = &[
     Story {
         name: "a node is removed as planned, and its shadow rots",
         steps: &[(0, CopyRots, Shadow, 0), (2, Remove, Hero, 10), (20, Repair, Shadow, 2)],
+        ..ANY
+    },
+    Story {
+        name: "each of two nodes is removed, and switched off at once",
+        nodes: &[2],
+        steps: &[(0, Remove, First, 1), (20, Remove, Second, 1), (40, Remove, First, 1)],
         ..ANY
     },
     Story {
