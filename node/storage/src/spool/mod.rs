@@ -62,7 +62,7 @@ pub use tracking::ends::{OpenMessage, OpenPage, open_messages, recorded_ends};
 pub use tracking::failed::Failed;
 pub use tracking::journal_search::JournalSearch;
 pub use tracking::prefilter::Prefilter;
-pub use tracking::query::{Tracking, TrackingPage};
+pub use tracking::query::{ARRIVAL_MAX_MS, Tracking, TrackingPage};
 pub use tracking::readdress::{ResendOrder, with_author_of_today};
 pub use tracking::retained::{RESENDS_MAX, RetainedPage, RetainedPosition, RetentionLimits};
 pub use tracking::terms::index_tracking;

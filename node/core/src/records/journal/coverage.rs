@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_runtime::clock::now_ms;
-use posthouse_storage::journal::{Gap, GapCause, Head, JournalId, Kind, Replica, Tail, find_gaps};
+use posthouse_storage::journal::{Deleted, Gap, GapCause, Head, JournalId, Kind, Replica, Tail, find_gaps};
+use posthouse_storage::spool::ARRIVAL_MAX_MS;
 use tokio::time::timeout;
 
 use super::Journal;
@@ -126,7 +127,7 @@ impl Coverage {
         gaps.extend(deleted.map(|deleted| Gap {
             node: String::new(),
             from_ms: 0,
-            to_ms: deleted.before_ms,
+            to_ms: end_of_deleted(kind, deleted),
             cause: deleted.cause,
         }));
         gaps.retain(|gap| gap.from_ms < period.end && gap.to_ms > period.start);
@@ -139,5 +140,36 @@ impl Coverage {
     pub fn complete_to_ms(&self, node: &str) -> Option<i64> {
         let Some(Tail::Current(id)) = self.members.get(node) else { return None };
         Some(self.replicas.get(id)?.head.complete_to_ms)
+    }
+}
+
+/// Tracking is deleted by the time at which a transfer began, and searched by the time at which it ended. That
+/// difference is no gap at the end of the retention.
+fn end_of_deleted(kind: Kind, deleted: &Deleted) -> i64 {
+    if kind != Kind::TRACKING || deleted.cause == GapCause::Expired {
+        return deleted.before_ms;
+    }
+    let accepted_by_ms = deleted.before_ms.saturating_add(ARRIVAL_MAX_MS).min(now_ms());
+    accepted_by_ms.max(deleted.before_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleted_tracking_is_a_gap_for_a_slow_transfer() {
+        let (began_ms, accepted_ms) = (1_000, 600_000);
+        let deleted = Deleted { before_ms: began_ms + 1, number: 1, cause: GapCause::DiskFull, count: 1 };
+        let replica = Replica { deleted: [(Kind::TRACKING, deleted)].into(), ..Replica::default() };
+        let coverage = Coverage {
+            replicas: [(1, Arc::new(replica))].into(),
+            ahead: BTreeMap::new(),
+            members: BTreeMap::new(),
+            created_ms: 0,
+        };
+
+        let gaps = coverage.gaps(Kind::TRACKING, &(accepted_ms..accepted_ms + 1));
+        assert!(gaps.iter().any(|gap| gap.cause == GapCause::DiskFull), "{gaps:?}");
     }
 }

@@ -21,7 +21,7 @@ pub(super) const EXPORT_PAGE_MESSAGES: usize = 500;
 /// Messages examined for one page of an export, so that a filter with few matches still answers in time.
 const EXPORT_PAGE_SCANNED_MAX: usize = 20_000;
 /// How long a message may take to arrive. Its id is made with the first byte, and its time of acceptance is later.
-pub(super) const ARRIVAL_MAX_MS: i64 = 3600 * 1000;
+pub const ARRIVAL_MAX_MS: i64 = 3600 * 1000;
 /// How far ids may be ahead of the clock. Ids always grow, also after a clock that was ahead is set back; one set to
 /// local time instead of UTC is ahead by half a day at most.
 pub(super) const IDS_AHEAD_MAX_MS: i64 = 24 * 3600 * 1000;
