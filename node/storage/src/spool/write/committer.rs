@@ -462,10 +462,14 @@ fn write_when_there_is_room(
     let mut full = FullDisk::new(store.plan.memtable_bytes());
     while written == Err(SpoolError::NoRoom) && changes.refuse_messages() {
         store.set_busy(false);
-        if !full.pause(|| store.free_bytes()) {
+        // The question hangs with the disk, so it counts as a write.
+        let ask_for_space = || {
+            store.set_busy(true);
+            store.free_bytes()
+        };
+        if !full.pause(ask_for_space) {
             return Err(store.fail("the database does not continue although the disk has space again"));
         }
-        store.set_busy(true);
         (confirmed, written) = (last(), store.write(spare.rebuild(), sync));
     }
     if written.is_ok() {

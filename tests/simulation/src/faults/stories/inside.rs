@@ -19,6 +19,16 @@ pub(crate) const INSIDE: &[Story] = &[
     },
     Story { name: "a disk hangs for good", steps: &[(10, DiskHangs, Hero, FOR_GOOD)], ..ANY },
     Story {
+        name: "a full disk hangs for good",
+        steps: &[
+            (8, Burst, Hero, 0),
+            (10, DiskIsFull, Hero, 9),
+            (11, Bounce, Hero, 0),
+            (18, DiskHangs, Hero, FOR_GOOD),
+        ],
+        ..ANY
+    },
+    Story {
         name: "no connector wants copies, and a disk is lost",
         steps: &[(3, CopiesUnwanted, Hero, 45), (42, Destroy, Hero, 5)],
         ..ANY
