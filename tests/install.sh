@@ -16,28 +16,31 @@ mkdir -p "$tools"
 if ! "$tools/venv/bin/python3" -c 'import aiosmtplib' 2>/dev/null; then
     echo "installing aiosmtplib"
     python3 -m venv --clear "$tools/venv"
-    "$tools/venv/bin/python3" -m pip install --quiet 'aiosmtplib>=4,<6'
+    "$tools/venv/bin/python3" -m pip install --quiet 'aiosmtplib>=5.1,<6'
 fi
 if ! "$tools/venv/bin/python3" -c 'import dkim, nacl' 2>/dev/null; then
     echo "installing dkimpy"
-    "$tools/venv/bin/python3" -m pip install --quiet 'dkimpy>=1.1,<2' 'pynacl>=1.5,<2'
+    "$tools/venv/bin/python3" -m pip install --quiet 'dkimpy>=1.1,<2' 'pynacl>=1.6,<2'
 fi
 if [ ! -x "$tools/venv/bin/ruff" ]; then
     echo "installing ruff"
-    "$tools/venv/bin/python3" -m pip install --quiet 'ruff>=0.14,<1'
+    "$tools/venv/bin/python3" -m pip install --quiet 'ruff>=0.17,<1'
 fi
 if [ ! -x "$tools/venv/bin/mypy" ]; then
     echo "installing mypy"
-    "$tools/venv/bin/python3" -m pip install --quiet 'mypy>=1.10,<2'
+    "$tools/venv/bin/python3" -m pip install --quiet 'mypy>=2.5,<3'
 fi
 # For Debian's aiosmtpd, which does not know SCRAM: by itself, because that runs on Debian's Python.
 if ! PYTHONPATH="$tools/scram" "$tools/venv/bin/python3" -c 'import scramp' 2>/dev/null; then
     echo "installing scramp"
-    "$tools/venv/bin/python3" -m pip install --quiet --upgrade --target "$tools/scram" 'scramp>=1.4,<2'
+    "$tools/venv/bin/python3" -m pip install --quiet --upgrade --target "$tools/scram" 'scramp>=1.5,<2'
 fi
-command -v npm >/dev/null || install_packages nodejs npm
-# These versions run on the Node of every supported Debian and Ubuntu; later ones ask for more.
-modules=(nodemailer@7 eslint@9 @eslint/js@9 globals@16 typescript@5)
+node_version=$(node --print 'parseInt(process.versions.node)' 2>/dev/null) || node_version=0
+if [ "$node_version" -lt 26 ]; then
+    echo "error  the tests need Node.js 26 or later, with npm: https://nodejs.org" >&2
+    exit 1
+fi
+modules=(nodemailer@11 eslint@10 @eslint/js@10 globals@17 typescript@7)
 if [ "${2:-}" = --extended ]; then
     # The tests require `chromium`, and prefer its headless shell, which Ubuntu does not offer.
     if ! chromium --version >/dev/null 2>&1; then
@@ -52,14 +55,14 @@ if [ "${2:-}" = --extended ]; then
     command -v javac >/dev/null || install_packages default-jdk-headless
     if [ ! -x "$tools/venv/bin/openapi-spec-validator" ]; then
         echo "installing openapi-spec-validator"
-        "$tools/venv/bin/python3" -m pip install --quiet 'openapi-spec-validator>=0.7,<1'
+        "$tools/venv/bin/python3" -m pip install --quiet 'openapi-spec-validator>=0.9,<1'
     fi
     if [ ! -x "$tools/venv/bin/zensical" ]; then
         echo "installing Zensical"
         "$tools/venv/bin/python3" -m pip install --quiet --no-compile --requirement docs/site/requirements.txt
     fi
     # playwright-core downloads no browser.
-    modules+=(playwright-core@1 axe-core@4 oidc-provider@8)
+    modules+=(playwright-core@1 axe-core@4 oidc-provider@9)
     if ! command -v pwsh >/dev/null && command -v micromamba >/dev/null && [ ! -e "$tools/powershell/bin/pwsh" ]; then
         echo "installing PowerShell"
         micromamba create --quiet --yes --prefix "$tools/powershell" --channel conda-forge powershell
@@ -75,7 +78,7 @@ if [ "${2:-}" = --extended ]; then
     fi
 fi
 for module in "${modules[@]}"; do
-    if [ ! -d "$tools/node_modules/${module%@*}" ]; then
+    if ! grep -qs "\"version\": \"${module##*@}\\." "$tools/node_modules/${module%@*}/package.json"; then
         echo "installing ${module%@*}"
         npm install --silent --no-audit --no-fund --prefix "$tools" "$module"
     fi

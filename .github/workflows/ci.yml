@@ -38,6 +38,10 @@ jobs:
           rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
           rustup default "$version"
 
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+
       - uses: actions/cache@v5
         with:
           path: |
