@@ -28,12 +28,8 @@ install_packages() {
 
 # What every build needs: C and C++ compilers, and libclang for RocksDB's bindings.
 install_build_tools() {
-    command -v cargo >/dev/null && { check_rust_version || return 1; }
+    check_rust_version || return 1
     install_packages g++ make clang libclang-dev ca-certificates
-    command -v cargo >/dev/null && return 0
-    # Debian updates the Rust that it builds browsers with. Its package "rustc" stays old.
-    install_packages rustc-web cargo-web || install_packages rustc cargo || true
-    check_rust_version
 }
 
 # An older cargo stops with a message about the edition or a dependency, which does not name the cause.

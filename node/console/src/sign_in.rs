@@ -1,6 +1,6 @@
 //! The pages that sign in and out, and the cookie of a session.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, visitors_client::VisitorsClient};
@@ -68,7 +68,7 @@ fn form(visit: &Visit, failure: Option<&Failure>) -> Page {
     Page { status: failure.map_or(http::StatusCode::OK, |failure| failure.status), ..Page::new(title, content) }
 }
 
-fn ways(visit: &Visit) -> Markup {
+fn ways(visit: &Visit) -> Html {
     let next = visit.params.text("next");
     html! {
         // A link, because `form-action` would stop the redirect of a form to the provider.
@@ -95,7 +95,7 @@ fn ways(visit: &Visit) -> Markup {
     }
 }
 
-fn invitation(visit: &Visit) -> Markup {
+fn invitation(visit: &Visit) -> Html {
     let link = if visit.is_post { visit.params.text("link") } else { "" };
     html! {
         form method="post" action="/invitation" {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use http::StatusCode;
-use maud::Markup;
+use maud::Html;
 use posthouse_policy::state::{AdministratorRole, Task};
 use posthouse_proto::rpc::{self, AdminClient, Payload, Rpc};
 use posthouse_proto::v1;
@@ -72,7 +72,7 @@ pub(crate) enum Answer {
 /// What differs between pages.
 pub(crate) struct Page {
     pub(crate) title: String,
-    pub(crate) content: Markup,
+    pub(crate) content: Html,
     pub(crate) status: StatusCode,
     /// The address from which its live regions are refreshed.
     pub(crate) source: Option<String>,
@@ -83,7 +83,7 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    pub(crate) fn new(title: impl Into<String>, content: Markup) -> Self {
+    pub(crate) fn new(title: impl Into<String>, content: Html) -> Self {
         Self { title: title.into(), content, status: StatusCode::OK, source: None, address: None, found: 0 }
     }
 

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use posthouse_runtime::certificate_rule::provider;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
@@ -46,7 +47,11 @@ pub(super) fn acceptor(days: i64) -> TlsAcceptor {
     params.not_after = OffsetDateTime::now_utc() + time::Duration::days(days);
     let certificate = params.self_signed(&pair).unwrap();
     let own = PrivateKeyDer::Pkcs8(pair.serialize_der().into());
-    let config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certificate.der().clone()], own);
+    let config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.der().clone()], own);
     TlsAcceptor::from(Arc::new(config.unwrap()))
 }
 

@@ -10,6 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use posthouse_policy::credential::{Binding, ClientFirst, ScramKeys};
 use posthouse_policy::route::{AddressSpace, SendConnector, SendTls, SmartHost};
+use posthouse_runtime::certificate_rule::provider;
 use posthouse_runtime::shutdown::Scope;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::{RootCertStore, ServerConfig};
@@ -368,7 +369,11 @@ pub fn server_tls(names: &[&str]) -> (Arc<ServerConfig>, CertificateDer<'static>
     let made =
         rcgen::generate_simple_self_signed(names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>()).unwrap();
     let (key, certificate) = (PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()), made.cert.der().clone());
-    let config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certificate.clone()], key.into());
+    let config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.clone()], key.into());
     (Arc::new(config.unwrap()), certificate)
 }
 

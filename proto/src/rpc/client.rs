@@ -75,7 +75,6 @@ impl AdminClient {
     }
 
     /// As [`Self::send`], for a call that is chosen at run time.
-    #[must_use]
     pub fn send_encoded(&self, call: AdminCall, request: Vec<u8>) -> BoxFuture<'static, Result<Bytes, Status>> {
         let request = self.request(request);
         let grpc = self.grpc.clone();

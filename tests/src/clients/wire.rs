@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::time_provider::TimeProvider;
@@ -37,11 +38,15 @@ impl Trust {
     }
 
     fn with_versions(authority: &Path, versions: &[&'static rustls::SupportedProtocolVersion]) -> Self {
-        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let _ = default_provider().install_default();
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(authority).unwrap()).unwrap();
         Self(Arc::new(
-            ClientConfig::builder_with_protocol_versions(versions).with_root_certificates(roots).with_no_client_auth(),
+            ClientConfig::builder_with_provider(default_provider().into())
+                .with_protocol_versions(versions)
+                .unwrap()
+                .with_root_certificates(roots)
+                .with_no_client_auth(),
         ))
     }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -88,10 +89,15 @@ impl TlsServer {
     }
 
     pub fn of(certificate: PathBuf, key: PathBuf) -> Self {
-        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let _ = default_provider().install_default();
         let chain = vec![CertificateDer::from_pem_file(&certificate).unwrap()];
         let private_key = PrivateKeyDer::from_pem_file(&key).unwrap();
-        let config = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, private_key).unwrap();
+        let config = ServerConfig::builder_with_provider(default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(chain, private_key)
+            .unwrap();
         Self { certificate, key, config: Arc::new(config) }
     }
 

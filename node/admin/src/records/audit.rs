@@ -103,7 +103,7 @@ impl<'a> Audit<'a> {
             (false, false) => Repeat::Search,
             (false, true) => Repeat::NextOfSearch,
         };
-        Self { context, action: Some(action).filter(|_| !actor.is_member), repeat, waits }
+        Self { context, action: (!actor.is_member).then_some(action), repeat, waits }
     }
 
     /// Adds a field that only the result has.

@@ -1,6 +1,6 @@
 //! Changes of aliases and rewrites.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::parse;
 use posthouse_client::words::Tone;
 use posthouse_policy::address::AddressPattern;
@@ -19,7 +19,7 @@ use crate::ui::text::capital;
 use crate::visit::Visit;
 
 /// The fields for what a pattern becomes.
-fn target(visit: &Visit, rule: &v1::AddressRule) -> Markup {
+fn target(visit: &Visit, rule: &v1::AddressRule) -> Html {
     let is_alias = kind(visit) == "alias";
     let (label, hint) = match is_alias {
         true => ("Goes to", "addresses, separated by commas; @DOMAIN keeps the name; or the word discard or reject"),

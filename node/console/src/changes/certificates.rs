@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_import::upload::{self, UploadedCertificate};
 use posthouse_proto::rpc;
@@ -83,7 +83,7 @@ pub(super) async fn import(visit: &Visit) -> Result<Plan, Failure> {
 }
 
 /// Which clients get the new certificate.
-fn users(name: &str, new: &UploadedCertificate, all: &[Certificate]) -> Markup {
+fn users(name: &str, new: &UploadedCertificate, all: &[Certificate]) -> Html {
     let others = || all.iter().filter(|other| other.name != name);
     let clients = match name {
         DEFAULT => "Devices get it from their next connection on.",

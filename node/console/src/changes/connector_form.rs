@@ -1,6 +1,6 @@
 //! The form of a receive connector: five sections in plain words, all settings, and the connector's last days.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange, Right};
 use posthouse_policy::setting::Setting;
@@ -88,7 +88,7 @@ pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
 }
 
 impl Facts<'_> {
-    fn who(&self, ranges: &v1::ListAllowlistEntriesReply) -> Markup {
+    fn who(&self, ranges: &v1::ListAllowlistEntriesReply) -> Html {
         let addresses: Vec<IpAddr> =
             self.used.devices.iter().filter_map(|device| device.address.parse().ok()).collect();
         let within = |range: RemoteIpRange| addresses.iter().filter(|address| range.contains(**address)).count();
@@ -115,13 +115,13 @@ impl Facts<'_> {
     }
 
     /// The plain field of the setting with the field's name.
-    fn direct(&self, field: Field<'_>) -> Markup {
+    fn direct(&self, field: Field<'_>) -> Html {
         let setting = editable::<ReceiveConnector>().find(|setting| setting.name == field.name);
         let value = setting.filter(|_| self.object[field.name] != 0).map(|setting| text_of(setting, &self.object));
         Field { value: &value.unwrap_or_default(), ..field }.show(self.visit)
     }
 
-    fn to_whom(&self, domains: &[v1::Domain]) -> Markup {
+    fn to_whom(&self, domains: &[v1::Domain]) -> Html {
         let names = domains.iter().map(|domain| domain.name.as_str()).collect::<Vec<_>>().join(", ");
         let choice = |word| ["relay", word, self.choices.relay];
         html! {
@@ -139,7 +139,7 @@ impl Facts<'_> {
         }
     }
 
-    fn tls(&self) -> Markup {
+    fn tls(&self) -> Html {
         let named = self.certificates.certificates.iter().find(|found| found.connectors.contains(&self.connector.name));
         let hint = named.map(|found| {
             format!("With the certificate {}, valid until {}", found.name, local(&found.not_after, "%-d %B %Y"))
@@ -152,7 +152,7 @@ impl Facts<'_> {
         } }
     }
 
-    fn logins(&self) -> Markup {
+    fn logins(&self) -> Html {
         let Choices { has_passwords, has_clear_passwords, has_certificates, .. } = self.choices;
         html! { fieldset {
             legend.unseen { "Logins" }
@@ -162,7 +162,7 @@ impl Facts<'_> {
         } }
     }
 
-    fn limits(&self) -> Markup {
+    fn limits(&self) -> Html {
         html! {
             div.fields {
                 (self.direct(Field::new("max_message_size", "Largest message", "")))
@@ -173,7 +173,7 @@ impl Facts<'_> {
         }
     }
 
-    fn all_settings(&self) -> Markup {
+    fn all_settings(&self) -> Html {
         let rights =
             ["anonymous", "authenticated"].map(|who| Right::ALL.map(|right| format!("{who}:{right}"))).concat();
         let field = |setting: &Setting| {
@@ -203,7 +203,7 @@ impl Facts<'_> {
         } }
     }
 
-    fn last_days(&self) -> Markup {
+    fn last_days(&self) -> Html {
         let devices = |number: u64, did: &str| format!("{} {did}.", count(number, "device"));
         let Use { stopped_by_tls, stopped_by_own_domains, .. } = self.used;
         let held = self.used.devices.iter().filter(|device| !device.held_by_quota.is_empty()).count() as u64;
@@ -224,6 +224,6 @@ impl Facts<'_> {
 }
 
 /// The label of a choice, with the number of devices that it would stop.
-fn stopping(label: &str, stopped: u64) -> Markup {
+fn stopping(label: &str, stopped: u64) -> Html {
     html! { (label) @if stopped > 0 { " " span.badge.warn { "would stop " (count(stopped, "device")) } } }
 }

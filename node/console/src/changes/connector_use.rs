@@ -1,6 +1,6 @@
 //! For the form of a connector: which devices have used it lately, and how many of them each stricter choice would stop.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::stopped::MAY_BE_MORE;
 use posthouse_client::words::Tone;
 use posthouse_proto::rpc;
@@ -18,7 +18,7 @@ const DEVICES_MAX: u32 = 10_000;
 pub(super) struct Use {
     pub(super) devices: Vec<v1::Device>,
     /// Names what the records lack; empty if they lack nothing.
-    pub(super) gaps: Markup,
+    pub(super) gaps: Html,
     pub(super) stopped_by_tls: u64,
     pub(super) stopped_by_own_domains: u64,
     pub(super) stopped_by_login: u64,

@@ -1,6 +1,6 @@
 //! Changes of the logins of devices. The history does not keep their past, so an undo is the opposite change.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::connector::auth_word;
 use posthouse_client::words::{Tone, or_dash};
 use posthouse_policy::connector::SenderPattern;
@@ -25,7 +25,7 @@ use crate::visit::Visit;
 /// The settings that stand first; the others are behind "More".
 const FIRST: [&str; 4] = ["senders", "note", "source_ranges", "connectors"];
 
-async fn fields(visit: &Visit, first: Markup, object: &Value) -> Result<Markup, Failure> {
+async fn fields(visit: &Visit, first: Html, object: &Value) -> Result<Html, Failure> {
     let connectors = visit.connectors().await?;
     let with_logins = connectors.iter().filter(|connector| auth_word(connector) != "-");
     let with_logins: Vec<&str> = with_logins.map(|connector| connector.name.as_str()).collect();
@@ -55,7 +55,7 @@ async fn fields(visit: &Visit, first: Markup, object: &Value) -> Result<Markup, 
     })
 }
 
-fn changed(edited: &Edited<v1::Credential>, is_new: bool) -> Markup {
+fn changed(edited: &Edited<v1::Credential>, is_new: bool) -> Html {
     html! {
         @for (setting, before, after) in &edited.settings {
             @let before = if is_new { String::new() } else { format!("{} → ", or_dash(before)) };

@@ -1,7 +1,7 @@
 //! Changes of messages: those in the queue, kept and quarantined messages, and queue rules.
 
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::reviewed::Reviewed;
 use posthouse_client::words::Tone;
 use posthouse_proto::rpc;
@@ -65,13 +65,13 @@ fn queue_plan(visit: &Visit, word: &str, id: String) -> Result<Plan, Failure> {
         }
         None => Call::Queue(verb, Box::new(request)),
     };
-    let checks = if warning.is_empty() { Markup::default() } else { check(Tone::Warning, warning) };
+    let checks = if warning.is_empty() { Html::default() } else { check(Tone::Warning, warning) };
     let plan = Plan::new(format!("{label} {what}"), done.to_owned(), command, call, back);
     Ok(Plan { checks, undo, details: time_of_review(), ..plan })
 }
 
 /// For the form of a review. It is made before the dry run.
-fn time_of_review() -> Markup {
+fn time_of_review() -> Html {
     html! { input type="hidden" name="reviewed_at" value=(Timestamp::now().as_millisecond()); }
 }
 

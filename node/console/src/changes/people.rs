@@ -1,7 +1,7 @@
 //! Changes of people and API tokens. The history does not keep their past, so an undo is the opposite change.
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_client::{advice, parse};
 use posthouse_proto::rpc;
@@ -56,7 +56,7 @@ pub(super) async fn invite(visit: &Visit) -> Result<Plan, Failure> {
     let ends_password = visit.params.text("end_password") == "true";
     let command =
         Command::new("user invite").argument(&user).option("role", &role).switch("end-password", ends_password);
-    let mut details = Markup::default();
+    let mut details = Html::default();
     let (title, undo) = match person(visit).await {
         Ok(_) if ends_password => {
             (format!("End the password of {user}, and invite them again"), Undo::Impossible("This cannot be undone."))

@@ -1,7 +1,7 @@
 //! What an action gives to the steps of a change.
 
 use http::StatusCode;
-use maud::Markup;
+use maud::Html;
 use posthouse_client::words::Tone;
 use posthouse_policy::advice::WarningKind;
 use posthouse_policy::state::Task;
@@ -31,7 +31,7 @@ pub(crate) struct Action {
 
 pub(super) struct Form {
     pub(super) title: String,
-    pub(super) fields: Markup,
+    pub(super) fields: Html,
     /// The label of the button that leads to the review.
     pub(super) button: &'static str,
     pub(super) has_files: bool,
@@ -42,7 +42,7 @@ pub(super) struct Form {
 }
 
 impl Form {
-    pub(super) fn new(title: impl Into<String>, fields: Markup) -> Self {
+    pub(super) fn new(title: impl Into<String>, fields: Html) -> Self {
         Self { title: title.into(), fields, button: "Review", has_files: false, is_whole: false, lead: String::new() }
     }
 }
@@ -57,13 +57,13 @@ pub(super) struct Plan {
     /// The page of the object.
     pub(super) back: String,
     /// Lines for the review's list of checks.
-    pub(super) checks: Markup,
+    pub(super) checks: Html,
     /// The warnings of a test of the change, which repeat the warnings of its dry run.
     pub(super) test_warnings: Vec<String>,
     /// The first answer of the review, if it is more than that the cluster would accept the change.
-    pub(super) verdict: Option<Markup>,
+    pub(super) verdict: Option<Html>,
     /// Further parts of the review, inside its form.
-    pub(super) details: Markup,
+    pub(super) details: Html,
     /// The command that comes before `command`.
     pub(super) first_command: Option<Command>,
     pub(super) undo: Undo,
@@ -87,7 +87,7 @@ pub(super) enum Undo {
 pub(super) enum Sequel {
     Nothing,
     /// What an import has left to do.
-    Remainder(Markup),
+    Remainder(Html),
     /// The settings card of this login, with its new password.
     Card(String),
     /// The settings card of the device at this address.
@@ -131,10 +131,10 @@ impl Plan {
             command,
             call,
             back: back.into(),
-            checks: Markup::default(),
+            checks: Html::default(),
             test_warnings: Vec::new(),
             verdict: None,
-            details: Markup::default(),
+            details: Html::default(),
             first_command: None,
             undo: Undo::History,
             sequel: Sequel::Nothing,

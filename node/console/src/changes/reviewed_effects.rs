@@ -3,7 +3,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_proto::v1::WriteReply;
 
 use crate::visit::Visit;
@@ -11,7 +11,7 @@ use crate::visit::Visit;
 pub(super) const FIELD: &str = "reviewed_effects";
 
 /// The hidden field for the review of a dry run.
-pub(super) fn field(tried: &WriteReply) -> Markup {
+pub(super) fn field(tried: &WriteReply) -> Html {
     html! {
         @if tried.stopped.is_some() || !tried.differences.is_empty() {
             input type="hidden" name=(FIELD) value=(fingerprints(tried).join(" "));

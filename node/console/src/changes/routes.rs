@@ -1,6 +1,6 @@
 //! Changes of a route that exists.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::connector::values;
 use posthouse_client::parse::words;
 use posthouse_client::words::Tone;
@@ -79,7 +79,7 @@ pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
     let (object, [domains, hosts]) =
         (json(&route), [&route.address_spaces, &route.smart_hosts].map(|list| values(list).join(", ")));
     let own = |name| worded(visit, name, &object, &connectors);
-    let part = |title: &str, hint: &str, controls: Markup| html! { section { div { h2 { (title) } p.hint { (hint) } } div { (controls) } } };
+    let part = |title: &str, hint: &str, controls: Html| html! { section { div { h2 { (title) } p.hint { (hint) } } div { (controls) } } };
     let others = editable::<SendConnector>().filter(|setting| WORDED.iter().all(|[name, ..]| *name != setting.name));
     let secret = if route.oauth_grant.is_empty() { "Password" } else { "Client secret" };
     let page = html! {
@@ -129,11 +129,11 @@ pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
 }
 
 /// The control of a setting in [`WORDED`].
-fn worded(visit: &Visit, name: &str, object: &Value, connectors: &[&str]) -> Markup {
+fn worded(visit: &Visit, name: &str, object: &Value, connectors: &[&str]) -> Html {
     let found = editable::<SendConnector>()
         .find(|setting| setting.name == name)
         .zip(WORDED.into_iter().find(|[own, ..]| *own == name));
-    let Some((setting, [_, label, hint])) = found else { return Markup::default() };
+    let Some((setting, [_, label, hint])) = found else { return Html::default() };
     let (control, present) = (control_name(setting), text_of(setting, object));
     match name {
         "connectors" => list_field(visit, setting, &present, connectors),

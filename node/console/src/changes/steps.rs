@@ -1,7 +1,7 @@
 //! The three steps of every change: form, review and result. Only a POST with `step=apply` changes anything.
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::advice::{is, of_change};
 use posthouse_client::messages::{messages, rule_holds};
 use posthouse_client::reviewed::Reviewed;
@@ -21,7 +21,7 @@ use crate::pages::sending::dkim;
 use crate::params::{CARRIED, url};
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, from_setup};
-use crate::ui::parts::{answer, begin, changes, check, differences, gap, guard_check, mark, problem, shape};
+use crate::ui::parts::{answer, begin, changes, check, differences, gap, guard_check, is_blank, mark, problem, shape};
 use crate::ui::remedies;
 use crate::ui::stopped::stopped_devices;
 use crate::ui::text::{capital, count, sentence, text};
@@ -209,13 +209,13 @@ fn review(
 }
 
 /// What a change would do, or what it `has_done`.
-fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Markup {
+fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Html {
     let checks = match outcome {
         Outcome::Written(write, _) => write_checks(visit, plan, write, has_done),
-        Outcome::Reset(_) => Markup::default(),
+        Outcome::Reset(_) => Html::default(),
         Outcome::Messages(reply) => message_checks(reply, has_done),
     };
-    let own = if has_done { Markup::default() } else { plan.checks.clone() };
+    let own = if has_done { Html::default() } else { plan.checks.clone() };
     html! {
         @match outcome {
             _ if has_done => {},
@@ -242,7 +242,7 @@ fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Mar
             Outcome::Reset(reply) => (gap(&reply.unreachable, "Its counts may come back.")),
             Outcome::Messages(reply) => (gap(&reply.unreachable, "Its messages are not included.")),
         }
-        @if !(own.0.is_empty() && checks.0.is_empty()) { ul.checks { (own) (checks) } }
+        @if !(is_blank(&own) && is_blank(&checks)) { ul.checks { (own) (checks) } }
         @if let Outcome::Messages(reply) = outcome {
             @for (rule, words) in rule_holds(&reply.held_by_rules) {
                 @let id = rule.id.to_string();
@@ -253,7 +253,7 @@ fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Mar
     }
 }
 
-fn write_checks(visit: &Visit, plan: &Plan, write: &v1::WriteReply, has_done: bool) -> Markup {
+fn write_checks(visit: &Visit, plan: &Plan, write: &v1::WriteReply, has_done: bool) -> Html {
     let mut warnings = of_change(write);
     warnings.retain(|warning| plan.expected.is_none_or(|kind| !is(warning, kind)));
     let of_test = plan.test_warnings.iter().filter(|warning| !write.warnings.contains(warning));
@@ -268,7 +268,7 @@ fn write_checks(visit: &Visit, plan: &Plan, write: &v1::WriteReply, has_done: bo
     }
 }
 
-fn message_checks(reply: &v1::QueueChangeReply, has_done: bool) -> Markup {
+fn message_checks(reply: &v1::QueueChangeReply, has_done: bool) -> Html {
     let warning = |words: String| check(Tone::Warning, &words);
     html! {
         @if has_done && !reply.more.is_empty() { (warning("More messages are left. Repeat the change, or use the command.".to_owned())) }
@@ -322,7 +322,7 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
         (Undo::History, _) => None,
     };
     let (sequel, source) = match &plan.sequel {
-        Sequel::Nothing => (Markup::default(), None),
+        Sequel::Nothing => (Html::default(), None),
         Sequel::Remainder(lists) => (lists.clone(), None),
         Sequel::Card(user) => {
             (card::with_password(visit, user, secret).await, Some(url("/devices/card", &[("user", user)])))
@@ -344,7 +344,7 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
     let content = html! {
         div.verdict { (mark(Some(tone), shape(tone))) div { h1 { (text(&title)) } p.muted { (detail) } } }
         div.stack.narrow {
-            @if !effects.0.is_empty() { div.stack.unprinted { (effects) } }
+            @if !is_blank(&effects) { div.stack.unprinted { (effects) } }
             (sequel)
             @if let Some(first) = &plan.first_command { (first) }
             (command)
@@ -379,7 +379,7 @@ async fn on_nodes(visit: &Visit, revision: u64) -> (Tone, String) {
     }
 }
 
-fn shown_once(noun: &str, secret: &str, advice: &str) -> Markup {
+fn shown_once(noun: &str, secret: &str, advice: &str) -> Html {
     html! {
         p { (advice) " It is not shown again." }
         p.command { samp id=(noun) { (secret) } button type="button" data-copy=(secret) aria-label={ "Copy the " (noun) } hidden { "Copy" } }

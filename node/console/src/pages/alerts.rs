@@ -1,6 +1,6 @@
 //! The chats and pagers that are told of warnings.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_policy::route::Alert;
 use posthouse_proto::rpc;
@@ -60,7 +60,7 @@ pub(crate) async fn test(visit: &Visit) -> Result<Page, Failure> {
 }
 
 /// The fields of a new receiver, or of the `present` one.
-pub(crate) fn fields(visit: &Visit, present: Option<&v1::Alert>) -> Markup {
+pub(crate) fn fields(visit: &Visit, present: Option<&v1::Alert>) -> Html {
     let (object, is_new) = (json(&present), present.is_none());
     let hint = if is_new {
         "the webhook of Teams, Slack or another service; PagerDuty's key or a header follows after a space"

@@ -1,6 +1,6 @@
 //! The audit trail: who signed in, searched, exported or changed messages.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::time_zone;
 use posthouse_client::words::action_words;
 use posthouse_proto::rpc;
@@ -83,7 +83,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
 }
 
 /// The links have dates, so that an address in a ticket shows the same day later.
-fn periods(visit: &Visit) -> Markup {
+fn periods(visit: &Visit) -> Html {
     let today = jiff::Timestamp::now().to_zoned_datetime(time_zone::get()).date();
     let [today, yesterday] = &[today, today.yesterday().unwrap_or(today)].map(|day| day.to_string());
     let all = [["Today", today, ""], ["Yesterday", yesterday, today], ["7 days", "7d", ""], ["30 days", "", ""]];

@@ -1,7 +1,7 @@
 //! The download of a backup. It has all keys of the cluster, so it never leaves without TLS.
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_policy::backup::PASSPHRASE_LENGTH_MIN;
 use posthouse_policy::state::Task;
@@ -41,7 +41,7 @@ async fn show(visit: &Visit, failure: Option<&Failure>) -> Result<Page, Failure>
     Ok(Page::new("Backup", content))
 }
 
-pub(super) fn form(visit: &Visit) -> Markup {
+pub(super) fn form(visit: &Visit) -> Html {
     html! {
         @if !visit.may(Task::Administer) {
             p.muted.small { "A backup needs the role " (Task::Administer.role().as_str()) "." }

@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::password_advice::{CONSOLE_CHARACTERS_MIN, refusal_for_console};
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
@@ -28,7 +28,7 @@ static ZONES: LazyLock<Vec<String>> = LazyLock::new(|| {
     zones
 });
 
-pub(super) fn form(visit: &Visit, basics: &Basics) -> Markup {
+pub(super) fn form(visit: &Visit, basics: &Basics) -> Html {
     let unlisted = Some(&basics.time_zone).filter(|zone| !ZONES.contains(zone));
     let zones: Vec<_> = unlisted.into_iter().chain(&*ZONES).map(|zone| (zone.as_str(), zone.as_str())).collect();
     let is_zone_open = basics.time_zone == "UTC" && basics.postmaster.is_empty() && !visit.is_post;

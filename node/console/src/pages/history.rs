@@ -1,6 +1,6 @@
 //! The history: who changed what, when and why, and the difference of one change.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::history::change;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, AuditRecord};
@@ -57,7 +57,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     records.truncate(ROWS as usize);
     let one = match visit.params.parsed("revision")? {
         Some(revision) => detail(visit, revision).await?,
-        None => Markup::default(),
+        None => Html::default(),
     };
     let row = |record: &AuditRecord| {
         html! {
@@ -87,7 +87,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
 }
 
 /// A card with a few changes, and a link to `all` of them.
-pub(crate) fn latest(records: &[AuditRecord], all: &str) -> Markup {
+pub(crate) fn latest(records: &[AuditRecord], all: &str) -> Html {
     html! { section.card {
         header { h2 { "Latest changes" } a href=(all) { "History" } }
         ul.items { @for record in records { li {
@@ -97,18 +97,18 @@ pub(crate) fn latest(records: &[AuditRecord], all: &str) -> Markup {
     } }
 }
 
-fn undo(visit: &Visit, record: &AuditRecord) -> Markup {
+fn undo(visit: &Visit, record: &AuditRecord) -> Html {
     let revision = record.revision.to_string();
     match role(&record.undo_role) {
         Some(needed) if visit.has(needed) => {
             changes(visit, &record.what, &[begin("Undo", "/change/undo", &[("revision", &revision)])])
         }
         Some(needed) => html! { span.muted.small { "Undo needs the role " (needed.as_str()) } },
-        None => Markup::default(),
+        None => Html::default(),
     }
 }
 
-async fn detail(visit: &Visit, revision: u64) -> Result<Markup, Failure> {
+async fn detail(visit: &Visit, revision: u64) -> Result<Html, Failure> {
     let record = record(visit, revision).await?;
     let request = v1::HistoryDiffRequest { from: revision.saturating_sub(1), to: revision, object: String::new() };
     let objects = visit.ask(rpc::HistoryDiff, &request).await.map(|reply| reply.objects).unwrap_or_default();

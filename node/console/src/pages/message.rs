@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::devices::refusal_in_words;
 use posthouse_client::messages::{event_reply, sender};
 use posthouse_client::time_zone;
@@ -62,7 +62,7 @@ pub(super) fn refusal_address(refusal: &Refusal) -> String {
 }
 
 /// The title and the card of the message `id`.
-pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), Failure> {
+pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Html), Failure> {
     let letters = Some(v1::LetterFilter { id: id.to_owned(), ..Default::default() });
     let (traced, queued) = tokio::try_join!(
         visit.ask(
@@ -134,7 +134,7 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), 
 }
 
 /// The card of a search whose newest result is a refusal.
-pub(super) fn refused(refusal: &Refusal) -> Markup {
+pub(super) fn refused(refusal: &Refusal) -> Html {
     let more = format!(
         "{} It has to be sent again after that is mended.",
         sentence(&format!("{}: {}", refusal.client_ip, refusal_in_words(refusal)))
@@ -298,7 +298,7 @@ impl Line {
             .unwrap_or_default()
     }
 
-    fn render(&self, received_at: &str) -> Markup {
+    fn render(&self, received_at: &str) -> Html {
         let is_first_day = local(&self.time, "%F") == local(received_at, "%F");
         html! { li {
             time datetime=(self.time) { (local(&self.time, if is_first_day { "%T" } else { "%b %-d %H:%M" })) }
@@ -310,7 +310,7 @@ impl Line {
 }
 
 /// The events of a message, for a narrow card.
-pub(super) fn short_timeline(message: &TracedMessage) -> Markup {
+pub(super) fn short_timeline(message: &TracedMessage) -> Html {
     html! { ol.timeline.short { @for line in timeline(message, &QueueShowReply::default()).iter().take(LINES_MAX) { li {
         (mark(line.tone, line.symbol))
         div { strong { (text(&line.title)) (line.repeats()) } p { "On " (line.node) ". " (text(&line.detail)) } }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{OptionFuture, try_join_all};
 use jiff::{SignedDuration, Timestamp};
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::messages::refusals_like;
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::rpc;
@@ -167,7 +167,7 @@ impl Search {
         })
     }
 
-    pub(super) fn commands(&self) -> Markup {
+    pub(super) fn commands(&self) -> Html {
         let (request, secs) =
             (&self.request, |ms: Option<u64>| ms.map(|ms| format!("{}s", ms / 1000)).unwrap_or_default());
         let of_filter = |filter: &LetterFilter| {
@@ -279,7 +279,7 @@ impl Search {
     }
 
     /// Who has searched how far back, with a link that goes on.
-    pub(super) fn reach(&self, visit: &Visit, found: &Found) -> Markup {
+    pub(super) fn reach(&self, visit: &Visit, found: &Found) -> Html {
         let back_to = found.further.as_ref().map(|(_, time)| time.clone()).or_else(|| Some(self.since?.to_string()));
         let is_recent = self.until.is_none()
             && self.since.is_some_and(|since| Timestamp::now().duration_since(since).as_hours() < 29 * 24);
@@ -318,7 +318,7 @@ impl Found {
         stopped.map(|gap| &gap.node).chain(&self.unreachable).cloned().collect()
     }
 
-    pub(super) fn missing(&self) -> Markup {
+    pub(super) fn missing(&self) -> Html {
         record_gaps(
             &self.gaps,
             &self.unreachable,
@@ -328,7 +328,7 @@ impl Found {
 }
 
 /// The controls for period and state. `usual` is the beginning that holds without one.
-pub(super) fn period_fields(visit: &Visit, usual: &str) -> Markup {
+pub(super) fn period_fields(visit: &Visit, usual: &str) -> Html {
     let all = [
         ["Today", "today", ""],
         ["Yesterday", "yesterday", "today"],

@@ -1,6 +1,6 @@
 //! Messages and refusals in one list, with one message beside it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::devices::refusal_in_words;
 use posthouse_client::messages::{recipients, sender};
 use posthouse_client::words::Tone;
@@ -36,7 +36,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let (title, detail, shown) = match (named, refusal.filter(|refusal| refusal.time.as_str() > newest_time)) {
         (Some(named), _) => named.map(|(title, detail)| (title, detail, id))?,
         (None, Some(refusal)) => ("Messages".to_owned(), message::refused(refusal), ""),
-        (None, None) if newest.is_empty() => ("Messages".to_owned(), Markup::default(), ""),
+        (None, None) if newest.is_empty() => ("Messages".to_owned(), Html::default(), ""),
         (None, None) => ("Messages".to_owned(), message::detail(visit, newest).await?.1, newest),
     };
     let content = html! {
@@ -78,7 +78,7 @@ pub(super) async fn find(visit: &Visit) -> Result<(Search, Found), Failure> {
     Ok((search, found?))
 }
 
-fn form(visit: &Visit, usual: &str) -> Markup {
+fn form(visit: &Visit, usual: &str) -> Html {
     let has = |name: &str| !visit.params.text(name).is_empty();
     let fields = [
         ("text", "Any text", !has("address")),
@@ -102,7 +102,7 @@ fn form(visit: &Visit, usual: &str) -> Markup {
 }
 
 /// What a list behind a report's number has, and why its rows may differ from that number.
-fn difference_to_report(visit: &Visit, search: &Search) -> Markup {
+fn difference_to_report(visit: &Visit, search: &Search) -> Html {
     const RECIPIENTS: &str = "A report counts recipients, and a row is a message, which may have several.";
     let (request, about) = (&search.request, visit.params.text("about"));
     let (what, why) = match request.counted.as_str() {
@@ -120,7 +120,7 @@ fn difference_to_report(visit: &Visit, search: &Search) -> Markup {
         "accepted" => ("Messages that were accepted in this period", "A message that was sent again has a second row."),
         "delivered" => ("Messages that were delivered to a recipient in this period", RECIPIENTS),
         "failed" => ("Messages that failed for a recipient in this period", RECIPIENTS),
-        _ => return Markup::default(),
+        _ => return Html::default(),
     };
     html! { p.answer.small {
         (what)
@@ -131,7 +131,7 @@ fn difference_to_report(visit: &Visit, search: &Search) -> Markup {
     } }
 }
 
-fn list(visit: &Visit, search: &Search, found: &Found, shown: &str) -> Markup {
+fn list(visit: &Visit, search: &Search, found: &Found, shown: &str) -> Html {
     let (word, filter) = (&search.request.text, &search.filter);
     let of_message = |message: &TracedMessage| {
         let (tone, state) = state(message);
@@ -151,7 +151,7 @@ fn list(visit: &Visit, search: &Search, found: &Found, shown: &str) -> Markup {
             span.muted.small { (when(&refusal.time)) }
         } }
     };
-    let mut rows: Vec<(&String, Markup)> =
+    let mut rows: Vec<(&String, Html)> =
         found.messages.iter().map(|message| (&message.received_at, of_message(message))).collect();
     rows.extend(found.refusals.iter().map(|refusal| (&refusal.time, of_refusal(refusal))));
     rows.sort_by(|a, b| b.0.cmp(a.0));

@@ -1,6 +1,6 @@
 //! Nodes, fronts and certificates, and when a drained node may be switched off.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::parse::grouped;
 use posthouse_client::status::{Left, copies, front_state, front_trouble, node_state, taking_over};
 use posthouse_client::words::Tone;
@@ -54,7 +54,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
 }
 
 /// For the result of a drain.
-pub(crate) async fn drained(visit: &Visit, name: &str) -> Markup {
+pub(crate) async fn drained(visit: &Visit, name: &str) -> Html {
     let content = match visit.ask(rpc::ClusterStatus, &v1::ClusterStatusRequest::default()).await {
         Ok(status) => switch_off(visit, &status, name).await,
         Err(failure) => problem(&failure),
@@ -66,7 +66,7 @@ pub(crate) async fn drained(visit: &Visit, name: &str) -> Markup {
 }
 
 /// For the result of "Add a machine" and "Replace".
-pub(crate) fn join_line(token: &str, replaced: Option<&str>) -> Markup {
+pub(crate) fn join_line(token: &str, replaced: Option<&str>) -> Html {
     let line = command!("sudo posthouse setup --join").option("--replaces", replaced);
     html! {
         (script("Install the packages on the new machine, then run", &line.to_string()))
@@ -76,13 +76,13 @@ pub(crate) fn join_line(token: &str, replaced: Option<&str>) -> Markup {
     }
 }
 
-fn region(content: Markup) -> Markup {
+fn region(content: Html) -> Html {
     html! { div #switch-off data-live role="status" { (content) } }
 }
 
 /// How far a drain has come. When the node is empty, the service says whether its machine may stop.
-async fn switch_off(visit: &Visit, status: &ClusterStatusReply, name: &str) -> Markup {
-    let Some(member) = status.members.iter().find(|member| member.name == name) else { return Markup::default() };
+async fn switch_off(visit: &Visit, status: &ClusterStatusReply, name: &str) -> Html {
+    let Some(member) = status.members.iter().find(|member| member.name == name) else { return Html::default() };
     let not_yet = |why: &str| answer(Tone::Warning, &format!("Do not switch {name} off yet."), why);
     let (left, label) = (Left::of(member, status), member.labels.get(StoredMember::MOVE_QUEUE).map(String::as_str));
     // A takeover that the node has applied may be unknown to the node that answers.
@@ -109,7 +109,7 @@ async fn switch_off(visit: &Visit, status: &ClusterStatusReply, name: &str) -> M
     }
 }
 
-fn checked(Member { name, quarantined, .. }: &Member, reply: &v1::CheckNodeReply) -> Markup {
+fn checked(Member { name, quarantined, .. }: &Member, reply: &v1::CheckNodeReply) -> Html {
     let sentences = |all: &[v1::Warning]| all.iter().map(|one| sentence(&one.text)).collect::<Vec<_>>().join(" ");
     if !reply.is_safe {
         let title = format!("{name} has no messages left, but do not switch it off yet.");
@@ -123,12 +123,12 @@ fn checked(Member { name, quarantined, .. }: &Member, reply: &v1::CheckNodeReply
     answer(tone, &format!("{name} can be switched off."), format!("{left} {}", sentences(&reply.warnings)).trim_end())
 }
 
-fn drain_or_resume(visit: &Visit, path: &str, name: &str, state: NodeState) -> Markup {
+fn drain_or_resume(visit: &Visit, path: &str, name: &str, state: NodeState) -> Html {
     let (label, verb) = if state == NodeState::Active { ("Drain", "drain") } else { ("Resume", "resume") };
     changes(visit, name, &[begin(label, path, &[("name", name), ("verb", verb)])])
 }
 
-fn node(visit: &Visit, member: &Member) -> Markup {
+fn node(visit: &Visit, member: &Member) -> Html {
     let (tone, state) = node_state(member);
     let known = |number: u64| if member.reachable { grouped(number) } else { "-".to_owned() };
     html! {
@@ -142,7 +142,7 @@ fn node(visit: &Visit, member: &Member) -> Markup {
     }
 }
 
-fn front(visit: &Visit, front: &Front) -> Markup {
+fn front(visit: &Visit, front: &Front) -> Html {
     let ((tone, state), report) = (front_state(front), front.report.clone().unwrap_or_default());
     html! {
         th scope="row" { (front.name) }

@@ -1,6 +1,6 @@
 //! The overview: whether mail flows, the figures of the day, what needs attention, and the path of a message.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::devices::refusal_in_words;
 use posthouse_client::messages::{hop_error, messages};
 use posthouse_client::parse::grouped;
@@ -100,7 +100,7 @@ pub(super) fn verdict(status: &ClusterStatusReply) -> (Tone, String, String) {
     }
 }
 
-fn figures(status: &ClusterStatusReply, totals: &DeviceTotals, oldest: Option<&v1::QueuedMessage>) -> Markup {
+fn figures(status: &ClusterStatusReply, totals: &DeviceTotals, oldest: Option<&v1::QueuedMessage>) -> Html {
     let figure = |address: &str, title: &str, number: u64, days: &[u64], detail: String| {
         html! { li { a href=(address) { span.muted.small { (title) } span.number { (grouped(number)) (bars(days)) } span.muted.small { (detail) } } } }
     };
@@ -121,7 +121,7 @@ fn figures(status: &ClusterStatusReply, totals: &DeviceTotals, oldest: Option<&v
 }
 
 /// The counts of the last days, which begin with today, as bars that end with today.
-pub(super) fn bars(days: &[u64]) -> Markup {
+pub(super) fn bars(days: &[u64]) -> Html {
     let most = days.iter().take(BARS).max().copied().unwrap_or(0).max(1);
     let bar = |ago: usize| {
         format!("M{} 26v-{}h5V26z", (BARS - 1 - ago) * 7, 1 + days.get(ago).unwrap_or(&0).saturating_mul(23) / most)
@@ -137,7 +137,7 @@ pub(super) fn bars(days: &[u64]) -> Markup {
 }
 
 /// A line of "Needs attention". `link` has the label and the address of its button.
-fn item(tone: Tone, symbol: &str, title: &str, detail: Markup, link: Option<(&str, &str)>) -> Markup {
+fn item(tone: Tone, symbol: &str, title: &str, detail: Html, link: Option<(&str, &str)>) -> Html {
     line(mark(Some(tone), symbol), title, html! { p.muted.small { (detail) } }, link.map(button))
 }
 
@@ -148,16 +148,16 @@ fn remedied(
     [title, cause]: [&str; 2],
     remedies: &[v1::Remedy],
     link: Option<(&str, &str)>,
-) -> Markup {
+) -> Html {
     let detail = html! { p.muted.small { (text(&capital(cause))) } (advice(remedies)) };
     line(mark(Some(tone), shape(tone)), title, detail, buttons(visit, remedies).or_else(|| link.map(button)))
 }
 
-fn line(mark: Markup, title: &str, detail: Markup, buttons: Option<Markup>) -> Markup {
+fn line(mark: Html, title: &str, detail: Html, buttons: Option<Html>) -> Html {
     html! { li { (mark) div { strong { (text(&capital(title))) } (detail) } @if let Some(buttons) = buttons { span.row { (buttons) } } } }
 }
 
-fn button((label, address): (&str, &str)) -> Markup {
+fn button((label, address): (&str, &str)) -> Html {
     html! { a.button href=(address) { (label) } }
 }
 
@@ -166,7 +166,7 @@ fn attention(
     status: &ClusterStatusReply,
     devices: &ListDevicesReply,
     [queue, held]: [&QueueShapeReply; 2],
-) -> Vec<Markup> {
+) -> Vec<Html> {
     let (mut all, totals) = (Vec::new(), devices.totals.clone().unwrap_or_default());
     let verb = |number: u64, one: &'static str, many: &'static str| if number == 1 { one } else { many };
     for risk in &status.mail_risks {
@@ -244,7 +244,7 @@ fn attention(
     all
 }
 
-fn path(status: &ClusterStatusReply, totals: &DeviceTotals, [queue, held]: [&QueueShapeReply; 2]) -> Markup {
+fn path(status: &ClusterStatusReply, totals: &DeviceTotals, [queue, held]: [&QueueShapeReply; 2]) -> Html {
     let stop = |address: &str, tone: Option<Tone>, symbol: &str, name: &str, detail: &str| {
         html! { li { a class=[tone.map(class)] href=(address) { (icon(symbol)) (short(name)) span { (detail) } } } }
     };

@@ -2,7 +2,7 @@
 
 use jiff::civil::Date;
 use jiff::{Timestamp, ZonedDateTime};
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::{parse, time_zone};
 
 use crate::failure::Failure;
@@ -37,7 +37,7 @@ pub(super) fn written(time: Timestamp) -> String {
 }
 
 /// Links to usual periods, each with its label, `since` and `until`. `usual` stands for empty fields.
-pub(super) fn choices(visit: &Visit, all: &[[&str; 3]], usual: &str) -> Markup {
+pub(super) fn choices(visit: &Visit, all: &[[&str; 3]], usual: &str) -> Html {
     let current = (visit.params.or("since", usual), visit.params.text("until"));
     html! { div.segments { @for &[label, since, until] in all {
         @let address = visit.here(&[("since", since), ("until", until), ("before", ""), ("id", "")]);

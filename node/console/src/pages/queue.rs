@@ -1,7 +1,7 @@
 //! The queue: what waits by domain and why, then the messages, the rules and the quarantine.
 
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::messages::{hop_error, messages, recipients, sender};
 use posthouse_client::parse::grouped;
 use posthouse_client::words::Tone;
@@ -109,7 +109,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     Ok(Page::new("Queue", content).with_count(listed.messages.len()).live(visit))
 }
 
-fn verdict(shape: &QueueShapeReply, queued: u64, held: u64) -> Markup {
+fn verdict(shape: &QueueShapeReply, queued: u64, held: u64) -> Html {
     let verb = |number: u64| if number == 1 { "waits" } else { "wait" };
     match shape.rows.iter().find(|row| !row.last_error.is_empty()) {
         Some(row) => answer(
@@ -133,7 +133,7 @@ fn verdict(shape: &QueueShapeReply, queued: u64, held: u64) -> Markup {
             ),
             "A held message waits until it is released, or until its rule ends.",
         ),
-        None if queued == 0 && !shape.unreachable.is_empty() => Markup::default(),
+        None if queued == 0 && !shape.unreachable.is_empty() => Html::default(),
         None if queued == 0 => answer(Tone::Good, "Nothing waits.", "The queue of every node is empty."),
         None => answer(
             Tone::Good,
@@ -143,7 +143,7 @@ fn verdict(shape: &QueueShapeReply, queued: u64, held: u64) -> Markup {
     }
 }
 
-fn domains(visit: &Visit, shape: &QueueShapeReply) -> Markup {
+fn domains(visit: &Visit, shape: &QueueShapeReply) -> Html {
     let row = |row: &QueueShapeRow| {
         let oldest = row.by_age.iter().rposition(|count| *count > 0).and_then(|at| AGES.get(at)).unwrap_or(&"");
         html! {
@@ -161,7 +161,7 @@ fn domains(visit: &Visit, shape: &QueueShapeReply) -> Markup {
     html! { (Table { foot, ..Table::new("By domain", &["Domain", "Messages", "Oldest", "Last error", "_Changes"], shape.rows.iter().take(ROWS as usize).map(row)) }) }
 }
 
-fn changes_of(visit: &Visit, selection: &Selection<'_>) -> Markup {
+fn changes_of(visit: &Visit, selection: &Selection<'_>) -> Html {
     let verbs = [("Hold", "hold"), ("Release", "release"), ("Return to senders", "bounce"), ("Delete", "delete")];
     let fields = verbs.map(|(_, verb)| [&[("verb", verb)], selection.fields.as_slice()].concat());
     let all: Vec<_> =
@@ -169,7 +169,7 @@ fn changes_of(visit: &Visit, selection: &Selection<'_>) -> Markup {
     html! { div.row { (changes(visit, &selection.words(), &all)) } }
 }
 
-fn message(message: &QueuedMessage) -> Markup {
+fn message(message: &QueuedMessage) -> Html {
     let tone = if matches!(message.state(), QueueState::Retry | QueueState::Held) { Tone::Warning } else { Tone::Good };
     // A message that is ready may be kept back for its next hop.
     let is_ahead = message.next_attempt_at.parse().is_ok_and(|at: Timestamp| at > Timestamp::now());
@@ -184,14 +184,14 @@ fn message(message: &QueuedMessage) -> Markup {
     }
 }
 
-fn rule(visit: &Visit, rule: &v1::QueueRule) -> Markup {
+fn rule(visit: &Visit, rule: &v1::QueueRule) -> Html {
     html! {
         th scope="row" { (text(&rule.what)) } td { (short(&rule.made_by)) } td { (short(&rule.reason)) } td { (when(&rule.expires_at)) }
         td { div.row { (changes(visit, &format!("rule {}", rule.id), &[begin("Cancel", "/change/cancel-rule", &[("id", &rule.id.to_string())])])) } }
     }
 }
 
-fn quarantined(visit: &Visit, message: &v1::QuarantinedMessage) -> Markup {
+fn quarantined(visit: &Visit, message: &v1::QuarantinedMessage) -> Html {
     let (release, delete) = ([("verb", "release"), ("id", &message.id)], [("verb", "delete"), ("id", &message.id)]);
     html! {
         th scope="row" { a href=(url("/messages", &[("id", &message.id)])) { (message.id) } }

@@ -1,6 +1,6 @@
 //! The first day: each step with its evidence, and the form that takes it further. The forms belong to other changes.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
 use posthouse_proto::rpc;
@@ -112,7 +112,7 @@ pub(crate) fn title(name: &str) -> &str {
     words(name)[1]
 }
 
-fn summary(number: usize, step: &SetupStep, is_next: bool) -> Markup {
+fn summary(number: usize, step: &SetupStep, is_next: bool) -> Html {
     html! { summary {
         @match step.state() {
             StepState::Done => span.mark.good { (icon("ok")) span.unseen { "Done: " } },
@@ -130,8 +130,8 @@ fn summary(number: usize, step: &SetupStep, is_next: bool) -> Markup {
     } }
 }
 
-fn controls(visit: &Visit, step: &SetupStep, basics: &Basics, route: Option<&v1::Route>) -> Markup {
-    let form = |action: &str, fields: Markup, button: &str, [list, label]: [&str; 2]| {
+fn controls(visit: &Visit, step: &SetupStep, basics: &Basics, route: Option<&v1::Route>) -> Html {
+    let form = |action: &str, fields: Html, button: &str, [list, label]: [&str; 2]| {
         html! { form.stack method="post" action=(action) enctype=[(step.name == "certificate").then_some("multipart/form-data")] {
             (fields) (to_review())
             div.row { button { (button) } a.small href=(list) { (label) } }
@@ -160,28 +160,28 @@ fn controls(visit: &Visit, step: &SetupStep, basics: &Basics, route: Option<&v1:
             form("/change/new-alert", alerts::fields(visit, None), "Test and review…", ["/alerts", "All receivers"])
         }
         "backup" => backup::form(visit),
-        _ => Markup::default(),
+        _ => Html::default(),
     }
 }
 
-fn needs_admin() -> Markup {
+fn needs_admin() -> Html {
     html! { p.muted.small { "This step needs the role " (Task::Administer.role().as_str()) "." } }
 }
 
-fn to_review() -> Markup {
+fn to_review() -> Html {
     html! { input type="hidden" name="step" value="review"; input type="hidden" name=(FROM.0) value=(FROM.1); }
 }
 
-fn decline(step: &SetupStep) -> Markup {
+fn decline(step: &SetupStep) -> Html {
     let (verb, label) = match (step.state(), words(&step.name)[3]) {
         (StepState::Declined, _) => ("resume", "We need this after all"),
-        (StepState::Done, _) | (_, "") => return Markup::default(),
+        (StepState::Done, _) | (_, "") => return Html::default(),
         (_, label) => ("", label),
     };
     html! { p.small { a href=(url("/change/setup-step", &[("name", &step.name), ("verb", verb)])) { (label) } } }
 }
 
-fn next_hop(visit: &Visit, step: &SetupStep, route: Option<&v1::Route>) -> Markup {
+fn next_hop(visit: &Visit, step: &SetupStep, route: Option<&v1::Route>) -> Html {
     let is_done = step.state() == StepState::Done;
     html! {
         @if visit.may(Task::Administer) {
@@ -200,7 +200,7 @@ fn next_hop(visit: &Visit, step: &SetupStep, route: Option<&v1::Route>) -> Marku
     }
 }
 
-fn devices(visit: &Visit) -> Markup {
+fn devices(visit: &Visit) -> Html {
     let product = visit.params.or("product", "exchange");
     html! {
         form.inset method="post" action="/change/import" enctype="multipart/form-data" {
@@ -225,7 +225,7 @@ fn devices(visit: &Visit) -> Markup {
     }
 }
 
-fn needs(visit: &Visit, status: &v1::ClusterStatusReply, certificates: &[v1::Certificate]) -> Markup {
+fn needs(visit: &Visit, status: &v1::ClusterStatusReply, certificates: &[v1::Certificate]) -> Html {
     let server = Server::of(status, 25).named(status, certificates, "default", &console_host(visit));
     let with_login = Server::of(status, 587).port;
     html! { @if server.port > 0 { section.card {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
 use posthouse_proto::rpc;
@@ -40,7 +40,7 @@ pub(super) fn waits(message: &TracedMessage) -> bool {
 }
 
 /// `failure` says why a further message was not sent.
-pub(super) fn card(visit: &Visit, last: Option<&TracedMessage>, failure: Option<&Failure>) -> Markup {
+pub(super) fn card(visit: &Visit, last: Option<&TracedMessage>, failure: Option<&Failure>) -> Html {
     let own = Some(&visit.visitor.user).filter(|user| user.contains('@'));
     let usual = last.and_then(|last| last.recipients.first()).or(own).map_or("", String::as_str);
     html! {
@@ -65,7 +65,7 @@ pub(super) fn card(visit: &Visit, last: Option<&TracedMessage>, failure: Option<
     }
 }
 
-fn verdict(message: &TracedMessage) -> Markup {
+fn verdict(message: &TracedMessage) -> Html {
     match message.events.iter().find(|event| event.event() == MessageEvent::Delivered) {
         Some(TraceEvent { next_hop, time, .. }) => {
             let [from, to] =

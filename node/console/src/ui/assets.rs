@@ -3,12 +3,12 @@
 use std::sync::LazyLock;
 
 use http::{StatusCode, header};
-use maud::PreEscaped;
+use maud::Html;
 
 use crate::response::{Response, response, set};
 
 /// The only markup that is not escaped.
-pub(crate) const ICONS: PreEscaped<&str> = PreEscaped(include_str!("../../assets/icons.svg"));
+pub(crate) const ICONS: Html = Html::from_already_escaped_const(include_str!("../../assets/icons.svg"));
 
 pub(crate) const STYLE: &str = "console.css";
 pub(crate) const SCRIPT: &str = "console.js";

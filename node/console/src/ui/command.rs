@@ -1,6 +1,6 @@
 //! The `posthousectl` command that shows or does the same as a page.
 
-use maud::{Markup, Render, html};
+use maud::{Html, Output, ToHtml, html};
 use posthouse_client::advice::command_of;
 use posthouse_policy::advice::{CommandLine, command};
 use posthouse_proto::v1;
@@ -18,7 +18,7 @@ impl Command {
     }
 
     /// Advice of the service.
-    pub(crate) fn remedy(remedy: &v1::Remedy) -> Markup {
+    pub(crate) fn remedy(remedy: &v1::Remedy) -> Html {
         html! {
             @if !remedy.condition.is_empty() { p.small { (text(&capital(&remedy.condition))) } }
             @if let Some(command) = command_of(remedy) { (Self(command)) }
@@ -44,8 +44,8 @@ impl Command {
     }
 }
 
-impl Render for Command {
-    fn render(&self) -> Markup {
+impl ToHtml for Command {
+    fn append_html_to(&self, output: &mut Output) {
         // A line breaks between these parts, so an option stays beside its value.
         let mut parts: Vec<String> = Vec::new();
         for word in self.0.printed() {
@@ -54,12 +54,12 @@ impl Render for Command {
                 _ => parts.push(word),
             }
         }
-        html! {
+        output.push(html! {
             div.command {
                 code { @for (index, part) in parts.iter().enumerate() { @if index > 0 { " " } span { (part) } } }
                 button type="button" data-copy=(self.0) aria-label="Copy the command" hidden { "Copy" }
             }
             @if let Some(gap) = self.0.gap() { p.muted.small { (gap) "." } }
-        }
+        });
     }
 }

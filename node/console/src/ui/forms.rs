@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::setting_values::{is_list, read, written};
 use posthouse_policy::setting::{Kind, Reach, Record, Setting};
 use serde::de::DeserializeOwned;
@@ -43,7 +43,7 @@ impl<'a> Field<'a> {
         Self { is_needed: true, ..self }
     }
 
-    pub(crate) fn show(&self, visit: &Visit) -> Markup {
+    pub(crate) fn show(&self, visit: &Visit) -> Html {
         let (name, value) = (self.name, visit.params.exact(self.name).unwrap_or(self.value));
         // Several forms of one page can have a field of the same name.
         let hint = (!self.hint.is_empty() && !self.hint.eq_ignore_ascii_case(self.label))
@@ -72,22 +72,22 @@ impl<'a> Field<'a> {
 }
 
 /// Passes a field on as it came, or `usual`.
-pub(crate) fn hidden(visit: &Visit, name: &str, usual: &str) -> Markup {
+pub(crate) fn hidden(visit: &Visit, name: &str, usual: &str) -> Html {
     html! { input type="hidden" name=(name) value=(visit.params.or(name, usual)); }
 }
 
 /// Ties a review to this revision of an object that the history does not keep.
-pub(crate) fn reviewed_revision(visit: &Visit, revision: u64) -> Markup {
+pub(crate) fn reviewed_revision(visit: &Visit, revision: u64) -> Html {
     html! { @if visit.params.exact("if_revision").is_none() { (hidden(visit, "if_revision", &revision.to_string())) } }
 }
 
 /// Passes on that a change began in the setup, to which its result leads back.
-pub(crate) fn from_setup(visit: &Visit) -> Markup {
+pub(crate) fn from_setup(visit: &Visit) -> Html {
     html! { @if visit.params.text("from") == "setup" { (hidden(visit, "from", "")) } }
 }
 
 /// The field for the authorities that a server's certificate is checked with.
-pub(crate) fn authorities_field(visit: &Visit, present: &str) -> Markup {
+pub(crate) fn authorities_field(visit: &Visit, present: &str) -> Html {
     let hint = "as text that begins with -----BEGIN CERTIFICATE-----; not needed if the nodes' machines trust it";
     Field { value: present, has_lines: true, ..Field::new("tls_ca", "Certificate of your own CA", hint) }.show(visit)
 }
@@ -102,12 +102,12 @@ pub(crate) fn sent_authorities(visit: &Visit, present: &str, command: Command) -
 }
 
 /// A tick box that sends `true` or `false`.
-pub(crate) fn tick(visit: &Visit, name: &str, label: impl maud::Render, hint: &str, is_on: bool) -> Markup {
+pub(crate) fn tick(visit: &Visit, name: &str, label: impl maud::ToHtml, hint: &str, is_on: bool) -> Html {
     tick_with(visit, name, &choice(label, hint), ["true", "false"], is_on)
 }
 
 /// An unticked box sends nothing, so a hidden field follows it. The first value of a name counts.
-fn tick_with(visit: &Visit, name: &str, label: &Markup, [on, off]: [&str; 2], is_on: bool) -> Markup {
+fn tick_with(visit: &Visit, name: &str, label: &Html, [on, off]: [&str; 2], is_on: bool) -> Html {
     html! {
         label.choice { input type="checkbox" name=(name) value=(on) checked[visit.params.exact(name).map_or(is_on, |sent| sent == on)]; (label) }
         input type="hidden" name=(name) value=(off);
@@ -115,7 +115,7 @@ fn tick_with(visit: &Visit, name: &str, label: &Markup, [on, off]: [&str; 2], is
 }
 
 /// A box for each of these values and labels.
-pub(crate) fn ticks(visit: &Visit, name: &str, choices: &[(&str, String)], present: &[&str]) -> Markup {
+pub(crate) fn ticks(visit: &Visit, name: &str, choices: &[(&str, String)], present: &[&str]) -> Html {
     let sent = visit.params.ticked(name);
     html! {
         @for (value, label) in choices {
@@ -126,11 +126,11 @@ pub(crate) fn ticks(visit: &Visit, name: &str, choices: &[(&str, String)], prese
 }
 
 /// One of several choices, of which `present` is chosen at first.
-pub(crate) fn radio(visit: &Visit, [name, value, present]: [&str; 3], label: impl maud::Render, hint: &str) -> Markup {
+pub(crate) fn radio(visit: &Visit, [name, value, present]: [&str; 3], label: impl maud::ToHtml, hint: &str) -> Html {
     html! { label.choice { input type="radio" name=(name) value=(value) checked[visit.params.or(name, present) == value]; (choice(label, hint)) } }
 }
 
-fn choice(label: impl maud::Render, hint: &str) -> Markup {
+fn choice(label: impl maud::ToHtml, hint: &str) -> Html {
     html! { span { (label) @if !hint.is_empty() { span.hint { (text(hint)) } } } }
 }
 
@@ -140,7 +140,7 @@ pub(crate) fn control_name(setting: &Setting) -> String {
 }
 
 /// The control of a setting that has the value `present`.
-pub(crate) fn setting_field(visit: &Visit, setting: &Setting, present: &str) -> Markup {
+pub(crate) fn setting_field(visit: &Visit, setting: &Setting, present: &str) -> Html {
     let (name, title, hint) = (control_name(setting), title(setting), hint(setting.help));
     let labels: Vec<String> = setting.choices.iter().map(|word| label(word)).collect();
     let words: Vec<(&str, &str)> = match setting.kind {
@@ -160,7 +160,7 @@ pub(crate) fn setting_field(visit: &Visit, setting: &Setting, present: &str) -> 
 }
 
 /// The tick boxes of a list. An entry that is none of the `choices` gets a box too, so that it stays.
-pub(crate) fn list_field(visit: &Visit, setting: &Setting, present: &str, choices: &[&str]) -> Markup {
+pub(crate) fn list_field(visit: &Visit, setting: &Setting, present: &str, choices: &[&str]) -> Html {
     let present = entries(present);
     let all =
         choices.iter().filter(|word| **word != NO_ENTRY).chain(present.iter().filter(|word| !choices.contains(word)));
@@ -196,7 +196,7 @@ fn has_same_entries(setting: &Setting, first: &str, second: &str) -> bool {
 }
 
 /// Controls under the headings of their groups. Only the first group is open at first.
-pub(crate) fn grouped<'a>(settings: impl Iterator<Item = &'a Setting>, field: impl Fn(&Setting) -> Markup) -> Markup {
+pub(crate) fn grouped<'a>(settings: impl Iterator<Item = &'a Setting>, field: impl Fn(&Setting) -> Html) -> Html {
     let mut settings: Vec<&Setting> = settings.collect();
     settings.sort_by_key(|setting| setting.group);
     html! {

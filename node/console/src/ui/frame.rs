@@ -1,6 +1,6 @@
 //! What is around every page: the navigation, the search field and who is signed in.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use posthouse_client::time_zone;
 use posthouse_client::words::{Tone, printable};
 
@@ -67,7 +67,7 @@ pub(crate) fn alone(page: &Page) -> Response {
     document(page, &html! { body.alone { main.card { (brand("")) (page.content) } (ICONS) } })
 }
 
-fn document(page: &Page, body: &Markup) -> Response {
+fn document(page: &Page, body: &Html) -> Response {
     let whole = html! {
         (DOCTYPE)
         html lang="en" {
@@ -86,12 +86,12 @@ fn document(page: &Page, body: &Markup) -> Response {
     response(page.status, "text/html; charset=utf-8", printable(&whole.into_string()))
 }
 
-fn brand(cluster: &str) -> Markup {
+fn brand(cluster: &str) -> Html {
     html! { div.brand { (icon("logo")) span { strong { "Posthouse" } span { (text(cluster)) } } } }
 }
 
 /// The pages that the visitor's role includes.
-fn menu(visit: &Visit, current: Option<Section>, refused: u64, setup: Progress) -> Markup {
+fn menu(visit: &Visit, current: Option<Section>, refused: u64, setup: Progress) -> Html {
     let entry = |section: Section, symbol: Option<&str>| {
         let (address, title) = section.entry();
         html! {

@@ -1,6 +1,6 @@
 //! A list of objects. From its cells come the table, the search, the sorting, the further pages and the CSV file.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1::RecordGap;
 use posthouse_runtime::search_words::SearchWords;
@@ -26,11 +26,11 @@ pub(crate) struct Cell {
     /// What is searched, sorted and exported.
     value: String,
     /// `None`: the value.
-    shown: Option<Markup>,
+    shown: Option<Html>,
 }
 
 impl Cell {
-    pub(crate) fn new(value: impl Into<String>, shown: Markup) -> Self {
+    pub(crate) fn new(value: impl Into<String>, shown: Html) -> Self {
         Self { value: value.into(), shown: Some(shown) }
     }
 
@@ -51,7 +51,7 @@ impl Cell {
         Self::new(word, badge(tone, word))
     }
 
-    pub(crate) fn buttons(buttons: &Markup) -> Self {
+    pub(crate) fn buttons(buttons: &Html) -> Self {
         Self::new("", html! { div.row { (buttons) } })
     }
 
@@ -73,15 +73,15 @@ impl Cell {
     }
 }
 
-impl maud::Render for Cell {
-    fn render(&self) -> Markup {
-        self.shown.clone().unwrap_or_else(|| short(&self.value))
+impl maud::ToHtml for Cell {
+    fn append_html_to(&self, output: &mut maud::Output) {
+        output.push(self.shown.clone().unwrap_or_else(|| short(&self.value)));
     }
 }
 
 impl List<'_> {
     /// The file if the visit asks for it, and otherwise the page that `around` makes of the table.
-    pub(crate) fn answer(&self, visit: &Visit, around: impl FnOnce(Markup) -> Page) -> Result<Answer, Failure> {
+    pub(crate) fn answer(&self, visit: &Visit, around: impl FnOnce(Html) -> Page) -> Result<Answer, Failure> {
         self.asked_file(visit).unwrap_or_else(|| Ok(Answer::Page(around(self.table(visit)?))))
     }
 
@@ -118,7 +118,7 @@ impl List<'_> {
         &self.headings[..buttons.unwrap_or(self.headings.len())]
     }
 
-    pub(crate) fn table(&self, visit: &Visit) -> Result<Markup, Failure> {
+    pub(crate) fn table(&self, visit: &Visit) -> Result<Html, Failure> {
         let (matching, skip) = (self.matching(visit), visit.params.parsed("skip")?.unwrap_or(0_usize));
         let end = skip.saturating_add(ROWS as usize).min(matching.len());
         let row = |cells: &&[Cell]| {
@@ -174,7 +174,7 @@ fn values(row: &[Cell], width: usize) -> Row {
     row.iter().take(width).map(|cell| cell.value.clone()).collect()
 }
 
-fn sorting_heading(visit: &Visit, name: &str) -> Markup {
+fn sorting_heading(visit: &Visit, name: &str) -> Html {
     let descending = format!("-{name}");
     let (order, next) = match visit.params.text("sort") {
         _ if name.starts_with('_') => return heading(name),

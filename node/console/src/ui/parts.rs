@@ -1,6 +1,6 @@
 //! Small parts of pages: answers, badges, tables, gaps and the links that begin a change.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::history::{guard_words, value};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1::{self, ObjectDiff};
@@ -29,25 +29,25 @@ pub(crate) fn shape(tone: Tone) -> &'static str {
     }
 }
 
-pub(crate) fn icon(name: &str) -> Markup {
+pub(crate) fn icon(name: &str) -> Html {
     html! { svg.icon aria-hidden="true" { use href={ "#icon-" (name) } {} } }
 }
 
 /// An icon in a circle.
-pub(crate) fn mark(tone: Option<Tone>, name: &str) -> Markup {
+pub(crate) fn mark(tone: Option<Tone>, name: &str) -> Html {
     html! { span class={ "mark " (tone.map_or("", class)) } { (icon(name)) } }
 }
 
-pub(crate) fn badge(tone: Tone, word: &str) -> Markup {
+pub(crate) fn badge(tone: Tone, word: &str) -> Html {
     html! { span class={ "badge " (class(tone)) } { (capital(word)) } }
 }
 
 /// The answer in one sentence, then its evidence.
-pub(crate) fn answer(tone: Tone, first: &str, more: &str) -> Markup {
+pub(crate) fn answer(tone: Tone, first: &str, more: &str) -> Html {
     html! { p class={ "answer " (class(tone)) } { strong { (text(first)) } " " (text(more)) } }
 }
 
-pub(crate) fn problem(failure: &Failure) -> Markup {
+pub(crate) fn problem(failure: &Failure) -> Html {
     let problem = &failure.problem;
     // Advice about a flag is of no use in a form, unless it is a whole command.
     let is_for_shell = problem.fix.contains(" --") && !problem.fix.contains("posthousectl ");
@@ -62,7 +62,7 @@ pub(crate) fn problem(failure: &Failure) -> Markup {
 }
 
 /// Text to copy into another program.
-pub(crate) fn script(place: &str, lines: &str) -> Markup {
+pub(crate) fn script(place: &str, lines: &str) -> Html {
     html! {
         div.script {
             div.row { span.muted { (place) } button.link.end type="button" data-copy=(lines) aria-label="Copy the script" hidden { "Copy" } }
@@ -72,16 +72,16 @@ pub(crate) fn script(place: &str, lines: &str) -> Markup {
 }
 
 /// A line of a list of checks.
-pub(crate) fn check(tone: Tone, words: &str) -> Markup {
+pub(crate) fn check(tone: Tone, words: &str) -> Html {
     html! { li class=(class(tone)) { (icon(shape(tone))) span { (text(words)) } } }
 }
 
-pub(crate) fn guard_check(guard: &v1::GuardCount) -> Markup {
+pub(crate) fn guard_check(guard: &v1::GuardCount) -> Html {
     check(Tone::Good, &format!("The open-relay guard agrees: the connector would relay for {}.", guard_words(guard)))
 }
 
 /// Names the nodes that did not answer, and what is `missing` without them.
-pub(crate) fn gap(unreachable: &[String], missing: &str) -> Markup {
+pub(crate) fn gap(unreachable: &[String], missing: &str) -> Html {
     let mut names = unreachable.to_vec();
     names.sort();
     names.dedup();
@@ -91,7 +91,7 @@ pub(crate) fn gap(unreachable: &[String], missing: &str) -> Markup {
 
 /// Names the nodes that did not answer and the gaps of the records, with what is `missing` because of them. That old
 /// records have expired is a remark, and no warning.
-pub(crate) fn record_gaps(gaps: &[v1::RecordGap], unreachable: &[String], missing: &str) -> Markup {
+pub(crate) fn record_gaps(gaps: &[v1::RecordGap], unreachable: &[String], missing: &str) -> Html {
     let (expired, gaps): (Vec<_>, Vec<_>) = gaps.iter().cloned().partition(|gap| gap.cause() == GapCause::Expired);
     let words = posthouse_client::messages::gaps_in_words(&gaps, super::text::moment).join("; ");
     let warning = match (gaps.as_slice(), unreachable) {
@@ -108,7 +108,7 @@ pub(crate) fn record_gaps(gaps: &[v1::RecordGap], unreachable: &[String], missin
 }
 
 /// The same for the use of connectors, ranges and logins.
-pub(crate) fn usage_gaps(usage: Option<&v1::UsageScope>) -> Markup {
+pub(crate) fn usage_gaps(usage: Option<&v1::UsageScope>) -> Html {
     usage.map(|usage| record_gaps(&usage.gaps, &usage.unreachable, "The last use may be later.")).unwrap_or_default()
 }
 
@@ -127,16 +127,16 @@ pub(crate) fn answered(visit: &Visit, unreachable: &[String]) -> String {
 pub(crate) struct Table<'a> {
     pub(crate) title: &'a str,
     pub(crate) headings: &'a [&'a str],
-    pub(crate) rows: Vec<Markup>,
+    pub(crate) rows: Vec<Html>,
     pub(crate) empty: &'a str,
-    pub(crate) control: Option<Markup>,
-    pub(crate) foot: Option<Markup>,
+    pub(crate) control: Option<Html>,
+    pub(crate) foot: Option<Html>,
     /// Replaces the plain cells of the headings.
-    pub(crate) head: Option<Markup>,
+    pub(crate) head: Option<Html>,
 }
 
 impl<'a> Table<'a> {
-    pub(crate) fn new(title: &'a str, headings: &'a [&'a str], rows: impl IntoIterator<Item = Markup>) -> Self {
+    pub(crate) fn new(title: &'a str, headings: &'a [&'a str], rows: impl IntoIterator<Item = Html>) -> Self {
         Self {
             title,
             headings,
@@ -149,9 +149,9 @@ impl<'a> Table<'a> {
     }
 }
 
-impl maud::Render for Table<'_> {
-    fn render(&self) -> Markup {
-        html! {
+impl maud::ToHtml for Table<'_> {
+    fn append_html_to(&self, output: &mut maud::Output) {
+        output.push(html! {
             div.card {
                 header { h2 { (text(self.title)) } @if let Some(control) = &self.control { (control) } }
                 @if self.rows.is_empty() {
@@ -167,41 +167,47 @@ impl maud::Render for Table<'_> {
                 }
                 @if let Some(foot) = &self.foot { p.muted.small { (foot) } }
             }
-        }
+        });
     }
 }
 
-pub(super) fn heading(name: &str) -> Markup {
+/// Whether a part of a page has nothing to show.
+pub(crate) fn is_blank(part: &Html) -> bool {
+    part.clone().into_string().is_empty()
+}
+
+pub(super) fn heading(name: &str) -> Html {
     html! { th scope="col" { @if let Some(hidden) = name.strip_prefix('_') { span.unseen { (hidden) } } @else { (name) } } }
 }
 
 /// A row whose cells name their columns, because a phone shows no headings.
 struct Labelled<'a> {
-    row: &'a Markup,
+    row: &'a Html,
     headings: &'a [&'a str],
 }
 
-impl maud::Render for Labelled<'_> {
-    fn render_to(&self, buffer: &mut String) {
+impl maud::ToHtml for Labelled<'_> {
+    fn append_html_to(&self, output: &mut maud::Output) {
         // Text is escaped, so only a tag matches.
-        let mut pieces = self.row.0.split("<td");
+        let row = self.row.clone().into_string();
+        let mut pieces = row.split("<td");
         let first = pieces.next().unwrap_or_default();
-        buffer.push_str(first);
+        output.push_already_escaped(first);
         let mut headings = self.headings.iter().skip(usize::from(!first.is_empty()));
         for piece in pieces {
-            buffer.push_str("<td");
+            output.push_already_escaped("<td");
             if let Some(heading) = headings.next().filter(|heading| !heading.starts_with('_')) {
-                buffer.push_str(" data-label=\"");
-                heading.render_to(buffer);
-                buffer.push('"');
+                output.push_already_escaped(" data-label=\"");
+                output.push(heading);
+                output.push_already_escaped("\"");
             }
-            buffer.push_str(piece);
+            output.push_already_escaped(piece);
         }
     }
 }
 
 /// A field that narrows a list.
-pub(crate) fn find(visit: &Visit, label: &str, kept: &[&str]) -> Markup {
+pub(crate) fn find(visit: &Visit, label: &str, kept: &[&str]) -> Html {
     html! {
         form.row action=(visit.path) {
             @for name in kept { input type="hidden" name=(name) value=(visit.params.text(name)); }
@@ -224,7 +230,7 @@ pub(crate) fn begin<'a>(label: &'a str, path: &'a str, fields: &'a [(&'a str, &'
 
 /// Buttons for the changes that the visitor's role includes; the others are one text that names the role. Screen readers
 /// get `object` with each label.
-pub(crate) fn changes(visit: &Visit, object: &str, all: &[Begin<'_>]) -> Markup {
+pub(crate) fn changes(visit: &Visit, object: &str, all: &[Begin<'_>]) -> Html {
     let role = |change: &Begin<'_>| visit.role_for(change.path);
     let (own, above): (Vec<&Begin<'_>>, Vec<_>) =
         all.iter().partition(|change| role(change).is_some_and(|role| visit.has(role)));
@@ -239,7 +245,7 @@ pub(crate) fn changes(visit: &Visit, object: &str, all: &[Begin<'_>]) -> Markup 
 }
 
 /// The head of a list's page: its title, the buttons that add to it, and its answer in a sentence.
-pub(crate) fn head(visit: &Visit, title: &str, adding: &[Begin<'_>], lead: &str) -> Markup {
+pub(crate) fn head(visit: &Visit, title: &str, adding: &[Begin<'_>], lead: &str) -> Html {
     html! {
         div.row { h1 { (title) } div.row.end { (changes(visit, "", adding)) } }
         p.muted { (text(lead)) }
@@ -247,7 +253,7 @@ pub(crate) fn head(visit: &Visit, title: &str, adding: &[Begin<'_>], lead: &str)
 }
 
 /// A button that tests the object `name`. It is a POST, because the test connects somewhere.
-pub(crate) fn post_button(visit: &Visit, label: &str, path: &str, name: &str) -> Markup {
+pub(crate) fn post_button(visit: &Visit, label: &str, path: &str, name: &str) -> Html {
     html! {
         @if let Some(role) = visit.role_for(path).filter(|role| !visit.has(*role)) {
             span.muted.small { (label) " needs the role " (role.as_str()) }
@@ -258,7 +264,7 @@ pub(crate) fn post_button(visit: &Visit, label: &str, path: &str, name: &str) ->
 }
 
 /// What a change makes of each object.
-pub(crate) fn differences(objects: &[ObjectDiff]) -> Markup {
+pub(crate) fn differences(objects: &[ObjectDiff]) -> Html {
     let name = |object: &str| match object.split('/').collect::<Vec<_>>().as_slice() {
         ["allowlist", connector, range @ ..] => format!("{} in connector {connector}", range.join("/")),
         _ => capital(&object.replacen('/', " ", 1)),

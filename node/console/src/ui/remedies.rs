@@ -1,6 +1,6 @@
 //! The remedies of a warning as buttons. They are read from the arguments of their commands, never from sentences.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_proto::v1;
 
 use super::command::Command;
@@ -102,7 +102,7 @@ fn button(remedy: &v1::Remedy) -> Option<Button<'_>> {
 }
 
 /// The buttons of these remedies; `None` if the console has none of them.
-pub(crate) fn buttons(visit: &Visit, remedies: &[v1::Remedy]) -> Option<Markup> {
+pub(crate) fn buttons(visit: &Visit, remedies: &[v1::Remedy]) -> Option<Html> {
     let mut all: Vec<Button<'_>> = remedies.iter().filter_map(button).collect();
     all.dedup();
     let all: Vec<_> = all.iter().map(|(label, path, fields)| begin(label, path, fields)).collect();
@@ -110,7 +110,7 @@ pub(crate) fn buttons(visit: &Visit, remedies: &[v1::Remedy]) -> Option<Markup> 
 }
 
 /// The remedies that are advice in words, and, folded away, the commands.
-pub(crate) fn advice(remedies: &[v1::Remedy]) -> Markup {
+pub(crate) fn advice(remedies: &[v1::Remedy]) -> Html {
     let (words, commands): (Vec<_>, Vec<_>) = remedies.iter().partition(|remedy| remedy.command.is_empty());
     let needs_shell = commands.iter().any(|remedy| button(remedy).is_none());
     html! {
@@ -125,7 +125,7 @@ pub(crate) fn advice(remedies: &[v1::Remedy]) -> Markup {
 }
 
 /// The warnings about a change or a test, as lines of a list of checks.
-pub(crate) fn warnings(visit: &Visit, warnings: &[v1::Warning]) -> Markup {
+pub(crate) fn warnings(visit: &Visit, warnings: &[v1::Warning]) -> Html {
     html! { @for warning in warnings { li.warn { (icon("warn")) div.remedied {
         (text(&sentence(&warning.text)))
         @if let Some(buttons) = buttons(visit, &warning.remedies) { div.row { (buttons) } }

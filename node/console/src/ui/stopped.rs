@@ -1,6 +1,6 @@
 //! The devices that a change would stop, for its review.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::stopped::{MAY_BE_MORE, lines, summary};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1::StoppedDevices;
@@ -8,7 +8,7 @@ use posthouse_proto::v1::StoppedDevices;
 use super::parts::{answer, check, record_gaps};
 use super::text::{moment, sentence};
 
-pub(crate) fn stopped_devices(stopped: &StoppedDevices) -> Markup {
+pub(crate) fn stopped_devices(stopped: &StoppedDevices) -> Html {
     html! {
         @match summary(stopped) {
             Some(summary) if stopped.count > 0 => {

@@ -1,6 +1,6 @@
 //! The results of a test that each node has run.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1;
 
@@ -10,7 +10,7 @@ use super::text::{capital, sentence, text};
 use crate::visit::{Page, Visit};
 
 /// Whether the test has passed. That needs a result of every node.
-pub(crate) fn verdict(reply: &v1::TestReply, passed: &str) -> Markup {
+pub(crate) fn verdict(reply: &v1::TestReply, passed: &str) -> Html {
     match reply.results.iter().find(|result| !result.ok) {
         Some(failed) => answer(Tone::Bad, &format!("The test failed on {}.", failed.node), &sentence(&failed.detail)),
         None if reply.results.is_empty() => answer(Tone::Warning, "Nothing was tested.", ""),
@@ -20,7 +20,7 @@ pub(crate) fn verdict(reply: &v1::TestReply, passed: &str) -> Markup {
 }
 
 /// Lines of a list of checks.
-pub(crate) fn checks(reply: &v1::TestReply) -> Markup {
+pub(crate) fn checks(reply: &v1::TestReply) -> Html {
     html! {
         @for result in &reply.results {
             (check(if result.ok { Tone::Good } else { Tone::Bad }, &format!("{}, {}: {}", result.node, result.server, result.detail)))

@@ -1,7 +1,7 @@
 //! Text from outside, times and numbers.
 
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 pub(crate) use posthouse_client::messages::subject;
 use posthouse_client::parse::grouped;
 use posthouse_client::time_zone;
@@ -12,17 +12,17 @@ const CHARS_MAX: usize = 400;
 
 /// A text that a device, a next hop or another person may have chosen. It is escaped and cut, and its direction does not
 /// reach the words around it. The frame replaces control and direction characters in the whole page.
-pub(crate) fn text(text: &str) -> Markup {
+pub(crate) fn text(text: &str) -> Html {
     html! { bdi { (cut(text, CHARS_MAX)) } }
 }
 
 /// The same for a cell of a table.
-pub(crate) fn short(text: &str) -> Markup {
+pub(crate) fn short(text: &str) -> Html {
     html! { bdi { (cut(text, CHARS_MAX / 4)) } }
 }
 
 /// As [`short`], with each occurrence of the words of a search marked, in any case.
-pub(crate) fn marked(text: &str, search: &str) -> Markup {
+pub(crate) fn marked(text: &str, search: &str) -> Html {
     let text = cut(text, CHARS_MAX / 4);
     let words = SearchWords::parse(search);
     let lower = text.to_lowercase();
@@ -89,7 +89,7 @@ pub(crate) fn moment(time: &str) -> String {
     at.strftime(format).to_string()
 }
 
-pub(crate) fn when(time: &str) -> Markup {
+pub(crate) fn when(time: &str) -> Html {
     html! { @if time.is_empty() { span.muted { "never" } } @else { time datetime=(time) { (moment(time)) } } }
 }
 

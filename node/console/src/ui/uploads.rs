@@ -1,6 +1,6 @@
 //! The fields in which an export or a certificate is uploaded.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_import::exports::{ADD_MACHINE, CONNECTORS, DOMAINS, METABASE, RIGHTS};
 
 use super::parts::script;
@@ -9,7 +9,7 @@ use super::parts::script;
 pub(crate) const PRODUCTS: [(&str, &str); 3] = [("exchange", "Exchange"), ("postfix", "Postfix"), ("iis", "IIS SMTP")];
 
 /// How to export the configuration of a product, the field for its files, and the button.
-pub(crate) fn export_fields(product: &str) -> Markup {
+pub(crate) fn export_fields(product: &str) -> Html {
     let (place, lines, label) = match product {
         "postfix" => (
             "Run this on the server",
@@ -35,7 +35,7 @@ pub(crate) fn export_fields(product: &str) -> Markup {
     }
 }
 
-pub(crate) fn certificate_fields() -> Markup {
+pub(crate) fn certificate_fields() -> Html {
     html! {
         div.fields {
             label { "Certificate, CAs and key (PFX, PEM, CER, P7B)" input type="file" name="files" multiple required; }

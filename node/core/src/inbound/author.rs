@@ -2,7 +2,7 @@
 //! apply that right to `From` as well as to `MAIL FROM` (`550 5.7.60`), because people read `From`. Also finds the
 //! sender that the tracking log shows.
 
-use mail_parser::{HeaderName, MessageParser};
+use mail_parser::{HeaderForm, HeaderName, MessageParser};
 use posthouse_smtp::mail::header_fields::values_of;
 use posthouse_smtp::mail::{Mailbox, ReversePath, decoded_words};
 
@@ -52,15 +52,14 @@ fn authors(header: &[u8]) -> (Vec<Mailbox>, bool) {
             return (Vec::new(), true);
         }
         let field = format!("From:{raw}\r\n\r\n");
-        let parser = MessageParser::new().header_address(HeaderName::From).default_header_ignore();
-        let parsed = parser.parse_headers(field.as_bytes());
+        let parsed = parser().parse_headers(field.as_bytes());
         let list = parsed.as_ref().and_then(|parsed| parsed.from());
-        for one in list.into_iter().flat_map(|list| list.iter()).take(AUTHORS_MAX + 1) {
+        for one in list.into_iter().flat_map(|list| list.mailboxes()).take(AUTHORS_MAX + 1) {
             // An unclosed quote or comment, or an encoded word, can hide an address from this parser that a mail client
             // shows. A name without any address comes from a device.
-            let Some(address) = one.address.as_deref().filter(|address| has_at(address)) else {
-                is_unclear |= one.name.as_deref().is_some_and(|name| has_at(name) || is_encoded(name))
-                    || one.address.as_deref().is_some_and(is_encoded);
+            let Some(address) = one.address().filter(|address| has_at(address)) else {
+                is_unclear |= one.name().is_some_and(|name| has_at(name) || is_encoded(name))
+                    || one.address().is_some_and(is_encoded);
                 continue;
             };
             // Some devices write `'a@corp.example'` or `mailto:a@corp.example`.
@@ -80,11 +79,14 @@ fn authors(header: &[u8]) -> (Vec<Mailbox>, bool) {
 
 /// The raw value of each field with this name, still folded.
 fn fields(header: &[u8], name: HeaderName<'static>) -> Vec<String> {
-    let parser = MessageParser::new().header_raw(name.clone()).default_header_ignore();
-    let Some(parsed) = parser.parse_headers(header) else { return Vec::new() };
-    let fields = parsed.headers().iter().filter(|field| field.name == name);
-    let raw = fields.map(|field| header.get(field.offset_start() as usize..field.offset_end() as usize));
-    raw.map(|raw| String::from_utf8_lossy(raw.unwrap_or_default()).trim_end().to_owned()).collect()
+    let Some(parsed) = parser().header(name.clone(), HeaderForm::Raw).parse_headers(header) else { return Vec::new() };
+    let fields = parsed.headers().all(name);
+    fields.map(|field| String::from_utf8_lossy(field.raw_value()).trim_end().to_owned()).collect()
+}
+
+/// The connector bounds the header. Beyond a limit of its own, the parser would leave an author out.
+fn parser() -> MessageParser {
+    MessageParser::new().max_headers(usize::MAX).max_header_size(usize::MAX).max_header_values(usize::MAX)
 }
 
 /// Adds every address in a `From` outside quotes and comments, because mail clients parse malformed fields differently
@@ -233,11 +235,14 @@ mod tests {
     fn a_message_has_the_authors_that_its_sender_may_be() {
         let path = |text: &str| ReversePath::Mailbox(text.parse().expect("a mailbox"));
         let (own, hidden) = (path("a@corp.example"), "From: \"Boss <boss@evil.example>");
+        let late = format!("{}From: boss@evil.example", "X-Filler: 0123456789\r\n".repeat(70_000));
         for (from, own_domain, anybody, ended) in [
             ("From: a@corp.example", false, false, false),
             ("From: b@corp.example", false, false, true),
             ("From: a@corp.example, boss@evil.example", true, false, true),
             (hidden, true, false, true),
+            (&late, true, false, true),
+            ("From: <boss@evil.example\0>", true, false, true),
             ("From: Scanner", false, false, false),
         ] {
             let header = format!("{from}\r\n\r\n");

@@ -14,7 +14,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-use mail_parser::{MessageParser, MimeHeaders};
+use mail_parser::{Message, MessageParser};
 use memchr::memmem;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::fs::{FlockOperation, flock};
@@ -133,7 +133,7 @@ impl Content {
         let (head, tail) = (read(0), read(length.saturating_sub(END_BYTES)));
         let has_header = length > END_BYTES || memmem::find(&head, b"\n\n").is_some();
         let parsed = MessageParser::new().parse_headers(&head);
-        let kind = parsed.as_ref().and_then(MimeHeaders::content_type).filter(|kind| kind.ctype() == "multipart");
+        let kind = parsed.as_ref().and_then(Message::content_type).filter(|kind| kind.ctype() == "multipart");
         let boundary = kind.and_then(|kind| kind.attribute("boundary"));
         let is_closed =
             boundary.is_none_or(|boundary| memmem::find(&tail, format!("--{boundary}--").as_bytes()).is_some());

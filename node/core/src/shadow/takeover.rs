@@ -307,7 +307,7 @@ impl Shared {
             is_everything = false;
             let is_paused =
                 [None, Some((primary, ended))].iter().any(|about| progress.paused.contains_key(&(holder, *about)));
-            let Some(mut peer) = Some(holder).filter(|_| !is_paused).and_then(|holder| self.peer(holder)) else {
+            let Some(mut peer) = (!is_paused).then_some(holder).and_then(|holder| self.peer(holder)) else {
                 continue;
             };
             let began_ms = uptime_ms();

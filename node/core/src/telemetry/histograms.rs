@@ -109,7 +109,7 @@ impl HistogramFn for Buckets {
         let bucket = self.bounds.partition_point(|bound| *bound < value);
         self.counts[bucket].fetch_add(1, Ordering::Relaxed);
         let add = |sum| Some((f64::from_bits(sum) + value).to_bits());
-        let _ = self.sum.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let _ = self.sum.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 }
 

@@ -52,7 +52,7 @@ pub enum OfferedCiphers {
 impl OfferedCiphers {
     /// Reads the list of a ClientHello.
     fn read(list: &[u8]) -> Self {
-        let numbers = list.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
+        let numbers = list.as_chunks().0.iter().copied().map(u16::from_be_bytes);
         // Signals (RFC 5746 §3.3, RFC 7507 §2) and GREASE (RFC 8701) are no suites.
         let mut suites = numbers.filter(|number| !matches!(number, 0x00ff | 0x5600) && number & 0x0f0f != 0x0a0a);
         let is_ours = |suite: u16| DEFAULT_CIPHER_SUITES.iter().any(|ours| ours.suite() == CipherSuite::from(suite));
@@ -203,7 +203,7 @@ fn up_to(highest: u16) -> Vec<OfferedVersion> {
 /// RFC 8446 §4.2.1. GREASE (RFC 8701) is left out.
 fn supported_versions(body: &[u8]) -> Vec<OfferedVersion> {
     let list = Reader(body).field(1).unwrap_or_default();
-    let numbers = list.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
+    let numbers = list.as_chunks().0.iter().copied().map(u16::from_be_bytes);
     let mut versions: Vec<OfferedVersion> =
         numbers.filter(|number| number >> 8 == 3 || *number == 2).take(VERSIONS_MAX).map(OfferedVersion).collect();
     versions.sort();

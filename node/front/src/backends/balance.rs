@@ -42,7 +42,7 @@ pub(crate) struct Candidate {
 pub(crate) fn pick(algorithm: Algorithm, candidates: &[Candidate], turn: usize) -> Option<usize> {
     let open = |candidate: &&Candidate| !candidate.tried && candidate.standing.is_usable();
     let best = candidates.iter().filter(open).map(|candidate| candidate.standing).min()?;
-    let among: SmallVec<[usize; FEW]> = candidates
+    let among: SmallVec<usize, FEW> = candidates
         .iter()
         .enumerate()
         .filter(|(_, candidate)| open(candidate) && candidate.standing == best)
@@ -57,7 +57,7 @@ pub(crate) fn pick(algorithm: Algorithm, candidates: &[Candidate], turn: usize) 
                 .iter()
                 .copied()
                 .reduce(|least, next| if load(next, least) < load(least, next) { next } else { least })?;
-            let equals: SmallVec<[usize; FEW]> =
+            let equals: SmallVec<usize, FEW> =
                 among.into_iter().filter(|index| load(*index, least) == load(least, *index)).collect();
             in_turn(candidates, &equals, turn)
         }

@@ -97,7 +97,7 @@ impl Rotation {
     /// Picks a backend that serves `port` and is not in `tried`, for the device at `source`.
     pub(crate) fn pick(&self, port: u16, source: IpAddr, turn: usize, tried: &[Arc<str>]) -> Option<Picked> {
         let (published, now) = (self.published.load(), Instant::now());
-        let (backends, candidates): (SmallVec<[_; FEW]>, SmallVec<[_; FEW]>) = published
+        let (backends, candidates): (SmallVec<_, FEW>, SmallVec<_, FEW>) = published
             .iter()
             .filter_map(|backend| {
                 let service = backend.services.iter().find(|service| service.port == port)?;

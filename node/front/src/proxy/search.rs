@@ -87,9 +87,9 @@ pub(crate) struct Search<'a> {
     hello: Option<Hello>,
     attempts_max: usize,
     turn: usize,
-    tried: SmallVec<[Arc<str>; 4]>,
+    tried: SmallVec<Arc<str>, 4>,
     /// The newest is last. More than one is rare.
-    waiting: SmallVec<[Waiting; 1]>,
+    waiting: SmallVec<Waiting, 1>,
     dialling: Vec<Dialling<'a>>,
     /// Backends whose machines run, and whose port was closed.
     refused: Vec<Picked>,

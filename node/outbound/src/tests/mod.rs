@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use posthouse_policy::route::{RouteAuth, SendTls};
+use posthouse_runtime::certificate_rule::provider;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_smtp::mail::Reply;
 use posthouse_smtp::smtp::client::Phase;
@@ -80,7 +81,12 @@ fn certificate() -> (Arc<ServerConfig>, rustls::pki_types::CertificateDer<'stati
     let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
     let chain = vec![made.cert.der().clone()];
-    let config = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key.into()).unwrap();
+    let config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(chain, key.into())
+        .unwrap();
     (Arc::new(config), made.cert.der().clone())
 }
 
@@ -381,7 +387,10 @@ async fn unreadable_ca_matters_only_if_tls_is_verified() {
     let key = Arc::clone(&own_certificate().key);
     let shown = Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![b"not version 3".to_vec().into()], key)));
     for version in [&TLS12, &TLS13] {
-        let server = ServerConfig::builder_with_protocol_versions(&[version]).with_no_client_auth();
+        let server = ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[version])
+            .unwrap()
+            .with_no_client_auth();
         let tls = Some(Arc::new(server.with_cert_resolver(shown.clone())));
         let hop = FakeNextHop::start(&scope, FakeReplies { ehlo: EHLO_TLS, tls, ..FakeReplies::default() }).await;
         for (tls, is_taken) in [(SendTls::Required, true), (SendTls::Opportunistic, true), (SendTls::Verified, false)] {
@@ -445,7 +454,10 @@ async fn route_may_set_tls_authorities_and_names() {
     let key = rcgen::KeyPair::generate().unwrap();
     let own = rcgen::CertificateParams::new(["mx.partner.example".to_owned()]).unwrap();
     let own = own.signed_by(&key, &authority).unwrap();
-    let server = ServerConfig::builder().with_no_client_auth();
+    let server = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth();
     let server = server.with_single_cert(vec![own.der().clone()], key.into()).unwrap();
     let hop = FakeNextHop::start(
         &scope,
@@ -492,8 +504,12 @@ async fn next_hop_gets_the_newest_client_certificate() {
     known.add(renewed.cert[0].clone()).unwrap();
     let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-    let server = ServerConfig::builder()
-        .with_client_cert_verifier(WebPkiClientVerifier::builder(Arc::new(known)).build().unwrap())
+    let server = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_client_cert_verifier(
+            WebPkiClientVerifier::builder_with_provider(Arc::new(known), provider()).build().unwrap(),
+        )
         .with_single_cert(vec![made.cert.der().clone()], key.into())
         .unwrap();
     let hop = FakeNextHop::start(

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use posthouse_policy::route::{AddressSpace, SendConnector, SendTls};
+use posthouse_runtime::certificate_rule::provider;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_smtp::mail::{Domain, TlsDemand};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
@@ -365,7 +366,12 @@ async fn self_signed_certificates_are_called_so() {
         params.is_ca = is_ca;
         let chain = vec![params.self_signed(&key).unwrap().der().clone()];
         let (_, other) = server_tls(&["other.example"]);
-        let tls = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key.into()).unwrap();
+        let tls = ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(chain, key.into())
+            .unwrap();
         let replies = FakeReplies { ehlo: EHLO_TLS, tls: Some(Arc::new(tls)), ..FakeReplies::default() };
         let port = FakeNextHop::start(&scope, replies).await.addr.port();
         let outbound = node(stub.addr, port, Some(other), keeping(dir.path(), port));

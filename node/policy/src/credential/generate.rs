@@ -170,7 +170,9 @@ impl Recipe {
     pub fn generate(self, random: &[u8; GENERATED_RANDOM_BYTES]) -> String {
         let characters = self.alphabet.characters();
         random
-            .chunks_exact(8)
+            .as_chunks::<8>()
+            .0
+            .iter()
             .take(self.length)
             .enumerate()
             .filter_map(|(place, chunk)| {

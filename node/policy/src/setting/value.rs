@@ -43,7 +43,13 @@ macro_rules! parsed {
 
 pub(crate) use parsed;
 
-parsed!(String, ReversePath);
+parsed!(ReversePath);
+
+impl Word for String {
+    fn from_word(text: &str) -> Result<Self, String> {
+        Ok(text.to_owned())
+    }
+}
 
 impl Word for Mailbox {
     fn from_word(text: &str) -> Result<Self, String> {

@@ -123,8 +123,8 @@ fn words(key: &ObjectKey, value: &[u8]) -> [u64; 4] {
     hash.update(value);
     let hash = hash.finish();
     let mut words = [0_u64; 4];
-    for (word, chunk) in words.iter_mut().zip(hash.as_ref().chunks_exact(8)) {
-        *word = chunk.try_into().map_or(0, u64::from_be_bytes);
+    for (word, chunk) in words.iter_mut().zip(hash.as_ref().as_chunks().0) {
+        *word = u64::from_be_bytes(*chunk);
     }
     words
 }

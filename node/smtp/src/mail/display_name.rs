@@ -101,7 +101,7 @@ mod tests {
         let field = [b"From: ", value, b"\r\n\r\n"].concat();
         let parsed = MessageParser::new().parse_headers(&field).unwrap();
         let text = |text: Option<&str>| text.unwrap_or_default().to_owned();
-        parsed.from().unwrap().iter().map(|one| (text(one.name()), text(one.address()))).collect()
+        parsed.from().unwrap().mailboxes().map(|one| (text(one.name()), text(one.address()))).collect()
     }
 
     #[test]

@@ -464,7 +464,7 @@ mod tests {
     #[test]
     fn peer_text_cannot_add_a_line() {
         let mut evil = Reply::new(550, None, "x");
-        evil.lines = smallvec::smallvec!["no\r\nBcc: victim@x.example\r\n\r\n--report-0ABC--".into()];
+        evil.lines = ["no\r\nBcc: victim@x.example\r\n\r\n--report-0ABC--".into()].into();
         let bytes = report(&[failed("a@x.example\r\nBcc: v", evil)], b"Subject: --report-0ABC\r\n");
         let text = String::from_utf8(bytes).unwrap();
         assert!(!text.contains("\r\nBcc"));

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::fmt::{self, Write as _};
 
 use serde::{Deserialize, Serialize};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// A three-digit reply code, 200 to 559.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -73,7 +73,7 @@ pub struct Reply {
     /// `None` for the greeting, `EHLO` and 3yz replies (RFC 2034 §4).
     pub enhanced: Option<EnhancedCode>,
     /// At least one line of text, without code and CRLF.
-    pub lines: SmallVec<[Cow<'static, str>; 1]>,
+    pub lines: SmallVec<Cow<'static, str>, 1>,
     /// Whether a server sent it to us. Otherwise it is our own, sent to a client or noted in place of a server's reply.
     #[serde(skip)]
     pub is_received: bool,
@@ -100,12 +100,12 @@ impl Reply {
     /// new line.
     #[must_use]
     pub fn new(code: u16, enhanced: Option<EnhancedCode>, text: impl Into<Cow<'static, str>>) -> Self {
-        Self { code: ReplyCode(code), enhanced, lines: smallvec![clean(text.into())], is_received: false, fault: None }
+        Self { code: ReplyCode(code), enhanced, lines: [clean(text.into())].into(), is_received: false, fault: None }
     }
 
     /// For the table below, whose texts need no cleaning.
     fn fixed(code: u16, enhanced: EnhancedCode, text: &'static str) -> Self {
-        let lines = smallvec![Cow::Borrowed(text)];
+        let lines = [Cow::Borrowed(text)].into();
         Self { code: ReplyCode(code), enhanced: Some(enhanced), lines, is_received: false, fault: None }
     }
 

@@ -1,6 +1,6 @@
 //! Search filters for messages: an address, a whole domain, or words of the subject.
 
-use mail_parser::{HeaderName, MessageParser};
+use mail_parser::MessageParser;
 
 use super::{AddressError, Domain, Mailbox};
 
@@ -110,7 +110,7 @@ pub fn subject_has(subject: &str, part: &str) -> bool {
 #[must_use]
 pub fn decoded_words(words: &str) -> String {
     let field = format!("Subject: {words}\r\n\r\n");
-    let parsed = MessageParser::new().header_text(HeaderName::Subject).parse_headers(field.as_bytes());
+    let parsed = MessageParser::new().parse_headers(field.as_bytes());
     parsed.and_then(|parsed| parsed.subject().map(str::to_owned)).unwrap_or_default()
 }
 

@@ -140,7 +140,8 @@ impl JournalStore {
             return Ok(None);
         }
 
-        let mut times = vec![0..=coverage.from_ms - 1];
+        let before_index = 0..=coverage.from_ms - 1;
+        let mut times = vec![before_index];
         let mut count = 0;
         for (id, _) in replicas.iter().filter(|(id, replica)| replica.highest > coverage.last(**id)) {
             for item in self.ordered(*id, coverage.last(*id) + 1..u64::MAX)? {

@@ -253,7 +253,7 @@ impl JournalStore {
     /// Caches a value if there is room. It needs no turn.
     pub(crate) fn cache(&self, key: &[u8], value: &[u8]) -> Result<(), JournalError> {
         let take = |room: u64| room.checked_sub(value.len() as u64);
-        if self.cache_room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+        if self.cache_room.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
             self.db.put_cf(&self.family(LOCAL)?, local_key(CACHE, key), value)?;
         }
         Ok(())

@@ -191,7 +191,7 @@ async fn acknowledged_messages_survive_a_crash() {
         for writer in 0..8u8 {
             let (spool, acked) = (spool.clone(), Arc::clone(&acked));
             scope.spawn_until_ended(async move {
-                for round in 0.. {
+                for round in 0..usize::MAX {
                     let bytes = vec![writer; 1000 + (round % 4) * 1000];
                     let id = store_message(&spool, &bytes, &["a@x.example"]).await;
                     acked.lock().unwrap().push((id, bytes));

@@ -59,10 +59,9 @@ fn a_stopped_cluster_starts_as_it_was() {
     });
     let before = cluster.ctl.json(&["connector", "list"]);
 
-    for index in 0..3 {
-        let code = cluster.procs[index].as_mut().unwrap().terminate();
+    for node in &mut cluster.procs {
+        let code = node.take().unwrap().terminate();
         assert_eq!(code, Some(0), "SIGTERM ends a node cleanly");
-        cluster.procs[index] = None;
     }
     let saved: u64 = cluster.nodes.iter().map(repaired).sum();
     assert_eq!(saved, 5, "messages in all spools");

@@ -189,12 +189,15 @@ fn without_a_quorum_sessions_only_read(Site { cluster, admin }: &mut Site) {
     assert!(signed_out.has(503, &["Your session has not ended"]).header("set-cookie").contains("Max-Age=0"));
 }
 
-/// Every other text is escaped by the templates.
+/// Every other text is escaped by the templates. `parts.rs` adds labels to the cells of rows that are escaped already.
 #[test]
 fn only_the_icons_are_not_escaped() {
     let found = std::process::Command::new("grep")
-        .args(["-rl", "PreEscaped", "src"])
+        .args(["-rl", "already_escaped", "src"])
         .current_dir(repository().join("node/console"))
         .output();
-    assert_eq!(String::from_utf8(found.unwrap().stdout).unwrap(), "src/ui/assets.rs\n");
+    let found = String::from_utf8(found.unwrap().stdout).unwrap();
+    let mut files: Vec<&str> = found.lines().collect();
+    files.sort_unstable();
+    assert_eq!(files, ["src/ui/assets.rs", "src/ui/parts.rs"]);
 }

@@ -276,8 +276,8 @@ fn replaced_refresh_tokens_reach_all_nodes() {
     (0..3).for_each(|node| cloud.arrives_within(AFTER_RETRY, &format!("together-{node}")));
     assert_eq!(cloud.endpoint.requests().len(), 3);
     // The next one is still known after a restart of all nodes: none stops before it is stored.
-    for node in 0..3 {
-        assert_eq!(cloud.cluster.procs[node].take().unwrap().terminate(), Some(0));
+    for node in &mut cloud.cluster.procs {
+        assert_eq!(node.take().unwrap().terminate(), Some(0));
     }
     for node in 0..3 {
         cloud.cluster.restart_node(node);

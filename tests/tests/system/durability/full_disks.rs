@@ -254,8 +254,8 @@ fn a_flood_is_deferred_before_copies_and_other_devices() {
         cluster.message_with(&id);
     }
     cluster.settled();
-    for node in 0..3 {
-        let log = cluster.procs[node].as_ref().unwrap().log_text();
+    for node in &cluster.procs {
+        let log = node.as_ref().unwrap().log_text();
         assert!(!log.contains("has no room for more"), "{log}");
     }
 

@@ -75,7 +75,7 @@ fn carry(mut front: TcpStream, node: SocketAddr, steal: &AtomicUsize, kept: &Mut
     // doc/proxy-protocol.txt §2.2: version 2 and the command, LOCAL or PROXY.
     let kind = if first[12] == 0x21 { DEVICE } else { ANY };
     let takes = |wanted| (wanted == ANY || wanted == kind).then_some(0);
-    let is_mine = steal.fetch_update(Ordering::SeqCst, Ordering::SeqCst, takes).is_ok();
+    let is_mine = steal.try_update(Ordering::SeqCst, Ordering::SeqCst, takes).is_ok();
     if is_mine {
         let length = 16 + usize::from(u16::from_be_bytes([first[14], first[15]]));
         assert!(first.starts_with(V2) && count >= length, "the front's first bytes are a whole header");

@@ -1,6 +1,6 @@
 //! What the review of an import shows: who may relay, what changes, and what is not taken over.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::{Tone, or_dash, plain, printable};
 use posthouse_import::configuration::kinds::{Kind, Objects, called};
 use posthouse_import::configuration::plan::{Difference, Effect, Planned};
@@ -30,12 +30,12 @@ pub(super) struct LeftOut {
 }
 
 impl Review<'_> {
-    pub(super) fn verdict(&self) -> Markup {
+    pub(super) fn verdict(&self) -> Html {
         let found = format!("The export has {}. Nothing has changed yet.", self.export.summary.title());
         answer(Tone::Good, "The cluster would accept this import.", &found)
     }
 
-    pub(super) fn details(&self) -> Markup {
+    pub(super) fn details(&self) -> Html {
         let doubtful: Vec<&String> =
             self.export.summary.connectors.iter().filter(|one| one.doubt.is_some()).map(|one| &one.name).collect();
         let mut planned: Vec<&Planned> = self.planned.iter().collect();
@@ -53,10 +53,10 @@ impl Review<'_> {
     }
 
     /// Where the servers differ, and the choice between them.
-    fn servers(&self) -> Markup {
+    fn servers(&self) -> Html {
         let UploadedExport { summary, prefer, .. } = self.export;
         let Some(first) = prefer.iter().find(|word| *word != ALL).filter(|_| !summary.differences.is_empty()) else {
-            return Markup::default();
+            return Html::default();
         };
         let keeps_all = prefer.iter().any(|word| word == ALL);
         let rows = summary.differences.iter().map(|one| {
@@ -83,7 +83,7 @@ impl Review<'_> {
         }
     }
 
-    fn relays(&self) -> Markup {
+    fn relays(&self) -> Html {
         let relaying = self.export.summary.connectors.iter().filter(|one| one.relay == Relay::External);
         let rows = relaying.filter_map(|one| {
             let object = self.objects.get(&(Kind::Connector, one.name.clone()))?;
@@ -102,7 +102,7 @@ impl Review<'_> {
     }
 
     /// What is not taken over, and what is left to do.
-    pub(super) fn remainder(&self) -> Markup {
+    pub(super) fn remainder(&self) -> Html {
         let summary = &self.export.summary;
         let routes = self.left_out.iter().map(|LeftOut { name, fields, why }| {
             html! {
@@ -123,7 +123,7 @@ impl Review<'_> {
 }
 
 /// The link opens another tab, because this list cannot be opened again without the files.
-fn task(task: &Task) -> Markup {
+fn task(task: &Task) -> Html {
     let command = html! { code { (text(&task.command)) } };
     html! {
         td { (text(&sentence(&task.what))) }
@@ -152,7 +152,7 @@ fn page_of(command: &str) -> Option<Section> {
     })
 }
 
-fn change(planned: &Planned) -> Markup {
+fn change(planned: &Planned) -> Html {
     let is_new = planned.change == Effect::Created;
     let words = |Difference { field, before, after, range, .. }: &Difference| {
         let name = if planned.id.0.map().is_some() { field.clone() } else { field.replace('_', " ") };
@@ -171,13 +171,13 @@ fn change(planned: &Planned) -> Markup {
     }
 }
 
-fn lines(all: impl ExactSizeIterator<Item = String>) -> Markup {
+fn lines(all: impl ExactSizeIterator<Item = String>) -> Html {
     let more = all.len().saturating_sub(SHOWN_MAX);
     html! { div { @for line in all.take(SHOWN_MAX) { div { (text(&line)) } } @if more > 0 { "and " (more) " more" } } }
 }
 
 /// Nothing, if there is no row.
-fn table(title: &str, headings: &[&str], rows: Vec<Markup>) -> Markup {
+fn table(title: &str, headings: &[&str], rows: Vec<Html>) -> Html {
     let foot = (rows.len() > SHOWN_MAX)
         .then(|| html! { "The first " (SHOWN_MAX) " of " (rows.len()) ". The command below lists all." });
     html! { @if !rows.is_empty() { (Table { foot, ..Table::new(title, headings, rows.into_iter().take(SHOWN_MAX)) }) } }

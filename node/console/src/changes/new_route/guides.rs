@@ -1,6 +1,6 @@
 //! What to do at each provider. Each field stands beside the step that yields its value.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_policy::route::{PRESETS, PresetLogin};
 use posthouse_proto::v1;
 
@@ -22,7 +22,7 @@ const WAYS: [[&str; 7]; 5] = [
 ];
 
 /// The title of a step, what to do, and its fields.
-type Step = (&'static str, &'static str, Markup);
+type Step = (&'static str, &'static str, Html);
 
 pub(super) struct Guide<'a> {
     pub(super) visit: &'a Visit,
@@ -35,7 +35,7 @@ pub(super) struct Guide<'a> {
 
 impl Guide<'_> {
     /// The choice between the ways to a provider. The style sheet shows only the steps of the chosen way.
-    pub(super) fn ways(&self) -> Markup {
+    pub(super) fn ways(&self) -> Html {
         let (provider, chosen) = chosen(self.visit);
         html! { @if !chosen.is_empty() { fieldset.options.ways {
             legend.unseen { "The way to the provider" }
@@ -47,7 +47,7 @@ impl Guide<'_> {
         } } }
     }
 
-    pub(super) fn card(&self) -> Markup {
+    pub(super) fn card(&self) -> Html {
         let (provider, chosen) = chosen(self.visit);
         let (title, role, ways) = match provider {
             "microsoft" => (
@@ -74,7 +74,7 @@ impl Guide<'_> {
     }
 
     /// For national clouds, and for firewalls that inspect TLS.
-    fn endpoints(&self, has_preset: bool) -> Markup {
+    fn endpoints(&self, has_preset: bool) -> Html {
         let is_set = |name| !self.visit.params.text(name).is_empty();
         html! { details open[is_set("tls_ca") || has_preset && ["hosts", "token_url", "scope"].into_iter().any(is_set)] {
             summary { @if has_preset { "Other endpoints" } @else { "Your own CA" } }
@@ -156,7 +156,7 @@ impl Guide<'_> {
             (
                 "Add the connector",
                 "Exchange admin centre › Mail flow › Connectors › Add a connector, from your organisation’s server to Microsoft 365.",
-                Markup::default(),
+                Html::default(),
             ),
         ]
     }
@@ -172,7 +172,7 @@ impl Guide<'_> {
             (
                 "Let it send",
                 "API permissions › Office 365 Exchange Online › application permission Mail.Send, with admin consent.",
-                Markup::default(),
+                Html::default(),
             ),
         ]
     }
@@ -182,7 +182,7 @@ impl Guide<'_> {
             (
                 "Switch the service on",
                 "Admin console › Apps › Google Workspace › Gmail › Routing › SMTP relay service. Allow the public IPv4 addresses of the nodes, and require TLS. Google may need a day.",
-                Markup::default(),
+                Html::default(),
             ),
             (
                 "Greet with a name in your domain",
@@ -249,33 +249,33 @@ impl Guide<'_> {
         ]
     }
 
-    fn field(&self, name: &str, label: &str, hint: &str) -> Markup {
+    fn field(&self, name: &str, label: &str, hint: &str) -> Html {
         Field::new(name, label, hint).show(self.visit)
     }
 
     /// It keeps what was typed, because Test shows the form again before anything is stored.
-    fn secret(&self, name: &str, label: &str, hint: &str) -> Markup {
+    fn secret(&self, name: &str, label: &str, hint: &str) -> Html {
         html! { label {
             (label) input type="password" name=(name) value=[self.visit.typed_secret(name)] autocomplete="new-password";
             @if !hint.is_empty() { span.hint { (hint) } }
         } }
     }
 
-    fn tenant(&self, way: &str) -> Markup {
+    fn tenant(&self, way: &str) -> Html {
         Field { value: self.domain, ..Field::new(&format!("{way}.tenant"), "Your domain at Microsoft", "") }
             .show(self.visit)
     }
 
-    fn rewrites(&self, way: &str) -> Markup {
+    fn rewrites(&self, way: &str) -> Html {
         let hint = "The provider takes no other senders. Answers still go to the device’s own sender.";
         tick(self.visit, &format!("{way}.rewrites"), "Send all messages as this mailbox", hint, true)
     }
 
-    fn encryption(&self, value: &str) -> Markup {
+    fn encryption(&self, value: &str) -> Html {
         Field { value, choices: &TLS, ..Field::new("tls", "Encryption (TLS)", "") }.show(self.visit)
     }
 
-    fn greeting(&self, name: &str) -> Markup {
+    fn greeting(&self, name: &str) -> Html {
         html! { div.fields { (self.field(name, "Name in EHLO", "such as smtp.corp.example; not needed if the nodes have such names")) } }
     }
 }

@@ -5,7 +5,7 @@ mod guides;
 mod trial;
 mod wanted;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::connector::values;
 use posthouse_client::words::Tone;
 use posthouse_proto::rpc;
@@ -96,12 +96,12 @@ pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
 }
 
 /// The address with which the test of a smart host goes on to `RCPT`.
-pub(super) fn recipient_field(visit: &Visit) -> Markup {
+pub(super) fn recipient_field(visit: &Visit) -> Html {
     Field::new("try", "Recipient for the test", "shows whether the next hop relays; it gets no message").show(visit)
 }
 
 /// The choice of the mail that the route gets.
-fn mail(visit: &Visit, routes: &[v1::Route], domains: &[&str], connectors: &[v1::Connector]) -> Markup {
+fn mail(visit: &Visit, routes: &[v1::Route], domains: &[&str], connectors: &[v1::Connector]) -> Html {
     let instead = in_use(routes, &["*".to_owned()], &[])
         .map(|route| format!("Instead of {}, in the route {}", destination(route), route.name));
     let usual = if visit.params.or("domains", "*") == "*" { "all" } else { "some" };
@@ -126,7 +126,7 @@ fn mail(visit: &Visit, routes: &[v1::Route], domains: &[&str], connectors: &[v1:
 pub(super) async fn plan(visit: &Visit) -> Result<Plan, Failure> {
     let routes = visit.ask(rpc::ListRoutes, &v1::ListRequest::default()).await?.routes;
     let Wanted { request, command, replaced } = Wanted::read(visit, &routes)?;
-    let untested = |why: &str| (answer(Tone::Warning, "The route is not tested.", why), Markup::default());
+    let untested = |why: &str| (answer(Tone::Warning, "The route is not tested.", why), Html::default());
     // The fields may have changed since Test.
     let (verdict, results) = if visit.is_post && visit.params.text("step") == "review" {
         match Trial::run(visit, &request).await {
@@ -158,7 +158,7 @@ pub(super) async fn plan(visit: &Visit) -> Result<Plan, Failure> {
     })
 }
 
-fn review_verdict(visit: &Visit, trial: &Trial) -> Markup {
+fn review_verdict(visit: &Visit, trial: &Trial) -> Html {
     match trial.failure() {
         Some(_) => {
             answer(Tone::Bad, "The test failed.", "The cluster would accept this change, but messages would wait.")

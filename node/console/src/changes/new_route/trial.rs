@@ -1,6 +1,6 @@
 //! The test of a route that is not saved: how far it came, and which step to repeat.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_policy::advice::Warning;
 use posthouse_proto::rpc;
@@ -46,7 +46,7 @@ impl Trial {
         }
     }
 
-    pub(super) fn verdict(&self, visit: &Visit) -> Markup {
+    pub(super) fn verdict(&self, visit: &Visit) -> Html {
         let Some(v1::TestResult { node, failed_at, .. }) = self.failure() else {
             if !self.reply.unreachable.is_empty() {
                 return gap(&self.reply.unreachable, "The test passed on the other nodes.");
@@ -77,7 +77,7 @@ impl Trial {
     }
 
     /// Lines for the review. Nodes with the same result share a line.
-    pub(super) fn checks(&self) -> Markup {
+    pub(super) fn checks(&self) -> Html {
         html! { @for same in self.reply.results.chunk_by(|one, other| one.detail == other.detail) {
             @let nodes = same.iter().map(|result| result.node.as_str()).collect::<Vec<_>>().join(", ");
             (check(if same[0].ok { Tone::Good } else { Tone::Bad }, &format!("From {nodes}: {}", same[0].detail)))
@@ -85,7 +85,7 @@ impl Trial {
     }
 
     /// The stages that every node has passed, and the failures.
-    pub(super) fn timeline(&self) -> Markup {
+    pub(super) fn timeline(&self) -> Html {
         let (stages, failures) = (stages(&self.route), self.reply.results.iter().filter(|result| !result.ok));
         let place = |result: &v1::TestResult| {
             stages.iter().position(|stage| stage.title.eq_ignore_ascii_case(&result.failed_at))
@@ -96,7 +96,7 @@ impl Trial {
             .map(|result| place(result).unwrap_or(0))
             .min()
             .unwrap_or(stages.len());
-        let line = |tone, title: &str, detail: Markup| html! { li class=(class(tone)) { (mark(Some(tone), shape(tone))) div { strong { (text(title)) } p { (detail) } } } };
+        let line = |tone, title: &str, detail: Html| html! { li class=(class(tone)) { (mark(Some(tone), shape(tone))) div { strong { (text(title)) } p { (detail) } } } };
         let failures: Vec<_> = failures.collect();
         html! {
             ol.timeline.short {

@@ -1,6 +1,6 @@
 //! What the page of a device and the change that allows it share: the fields, and the checks before it is allowed.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::connector::values;
 use posthouse_client::devices::attempt;
 use posthouse_client::words::{Tone, is_any};
@@ -52,7 +52,7 @@ pub(crate) fn usual<'a>(visit: &Visit, connectors: &'a [v1::Connector]) -> Optio
 }
 
 /// Why there is no connector to choose.
-pub(crate) fn no_connector(visit: &Visit) -> Markup {
+pub(crate) fn no_connector(visit: &Visit) -> Html {
     html! {
         @if visit.may(Task::ChangeRanges) {
             p { "No connector for listed devices would accept it. An admin can " a href="/change/new-connector" { "create a connector" } "." }
@@ -63,7 +63,7 @@ pub(crate) fn no_connector(visit: &Visit) -> Markup {
 }
 
 /// The note is never filled in from the EHLO name, which the device chose.
-pub(crate) fn allow_fields(visit: &Visit, connectors: &[v1::Connector]) -> Markup {
+pub(crate) fn allow_fields(visit: &Visit, connectors: &[v1::Connector]) -> Html {
     let mut choices: Vec<(&str, &str)> =
         connectors.iter().map(|connector| (connector.name.as_str(), connector.name.as_str())).collect();
     if connectors.len() > 1 && usual(visit, connectors).is_none() {
@@ -83,7 +83,7 @@ pub(crate) async fn device_checks(
     address: &str,
     device: Option<&Device>,
     connector: &str,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let refusal = device.and_then(|device| device.last_refusal.as_ref());
     let request =
         ExplainIpRequest { in_connector: connector.to_owned(), this_node_only: true, ..attempt(address, refusal) };
@@ -120,7 +120,7 @@ pub(crate) async fn preview(
     address: &str,
     device: Option<&Device>,
     connector: &str,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let (ranges, note) = (vec![address.to_owned()], "a device".to_owned());
     let options = Some(v1::WriteOptions { dry_run: true, ..Default::default() });
     let request =

@@ -1,6 +1,6 @@
 //! The settings card: what to type into a device, to be printed. A password is on it only in the answer that made it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::connector::{auth_word, tls_word, values};
 use posthouse_client::words::{Tone, size};
 use posthouse_proto::rpc;
@@ -40,12 +40,12 @@ async fn login_of(visit: &Visit, address: &str) -> Result<Option<String>, Failur
 }
 
 /// The card of a device that has just been allowed; nothing if it cannot send on port 25.
-pub(crate) async fn of_address(visit: &Visit, address: &str) -> Markup {
+pub(crate) async fn of_address(visit: &Visit, address: &str) -> Html {
     card(visit, address, "", "").await.unwrap_or_default()
 }
 
 /// The card of a login that has just got `password`. The password is shown whatever else fails.
-pub(crate) async fn with_password(visit: &Visit, user: &str, password: &str) -> Markup {
+pub(crate) async fn with_password(visit: &Visit, user: &str, password: &str) -> Html {
     card(visit, "", user, password).await.unwrap_or_else(
         |failure| html! { (problem(&failure)) p { "The password is " strong #password { (password) } } },
     )
@@ -61,7 +61,7 @@ pub(crate) fn port(connector: &Connector) -> Option<u32> {
     values(&connector.bindings).first()?.rsplit(':').next()?.parse().ok()
 }
 
-async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Result<Markup, Failure> {
+async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Result<Html, Failure> {
     let login = async { if user.is_empty() { Ok(None) } else { visit.login(user).await.map(Some) } };
     let seen = v1::ListDevicesRequest { client_ip: address.to_owned(), text: user.to_owned(), ..Default::default() };
     let (status, connectors, certificates, login, seen) = tokio::try_join!(

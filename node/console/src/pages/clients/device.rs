@@ -2,7 +2,7 @@
 //! and `explain` is the present; where they differ, the page says so.
 
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::devices::{attempt, has_reply, is_about_address, refusal_in_words};
 use posthouse_client::replies;
 use posthouse_client::words::{Tone, is_any, size};
@@ -17,7 +17,7 @@ use super::allow::{allow_fields, connectors_for_devices, find, no_connector, pre
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::parts::{answer, begin, changes, class, mark, shape};
+use crate::ui::parts::{answer, begin, changes, class, is_blank, mark, shape};
 use crate::ui::remedies::{advice, buttons};
 use crate::ui::text::{capital, count, moment, sentence, short, text, when};
 use crate::visit::Visit;
@@ -28,7 +28,7 @@ const STEPS: [&str; 4] = ["Connection", "Sender", "Recipient", "Delivery"];
 /// The codes of replies that follow from the configuration alone, so that `explain` can tell whether they still hold.
 const EXPLAINED: [&str; 5] = ["550 5.7.54", "530 5.7.57", "550 5.7.60", "451 5.7.3", "550 5.7.1 "];
 
-pub(crate) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failure> {
+pub(crate) async fn detail(visit: &Visit, address: &str) -> Result<Html, Failure> {
     let (found, of_session) = tokio::try_join!(find(visit, address), refusal_of_session(visit, address))?;
     let device = found.0.as_ref();
     let last = device
@@ -87,7 +87,7 @@ pub(crate) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
         _ => decision(&request, &explained),
     };
     let may_help = is_explained && is_refused_now && refusal.as_ref().is_some_and(is_about_address);
-    let allow = if may_help { allow(visit, &request, device).await? } else { Markup::default() };
+    let allow = if may_help { allow(visit, &request, device).await? } else { Html::default() };
     let failed_at =
         refusal.as_ref().filter(|_| !is_explained).map(|refusal| (step_of(refusal), refusal_in_words(refusal)));
     let helo =
@@ -126,7 +126,7 @@ pub(crate) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
                 @if let Some(device) = device { (facts(device)) }
                 (mend)
                 @if is_refused_now && is_explained && !may_help { (remedies(visit, &explained)) }
-                @if allow.0.is_empty() { (shown) }
+                @if is_blank(&allow) { (shown) }
             }
             (allow)
         }
@@ -134,7 +134,7 @@ pub(crate) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
 }
 
 /// The card of "Test an address".
-pub(crate) async fn tested(visit: &Visit, request: ExplainIpRequest) -> Result<Markup, Failure> {
+pub(crate) async fn tested(visit: &Visit, request: ExplainIpRequest) -> Result<Html, Failure> {
     let explained = visit.ask(rpc::ExplainIp, &request.clone()).await?;
     let (tone, first, more) = decision(&request, &explained);
     let refusal = Refusal { reply: explained.reply.clone(), user: request.user.clone(), ..Refusal::default() };
@@ -142,7 +142,7 @@ pub(crate) async fn tested(visit: &Visit, request: ExplainIpRequest) -> Result<M
     let allow = if may_help {
         allow(visit, &request, find(visit, &request.ip).await?.0.as_ref()).await?
     } else {
-        Markup::default()
+        Html::default()
     };
     Ok(html! {
         article.card.detail {
@@ -152,7 +152,7 @@ pub(crate) async fn tested(visit: &Visit, request: ExplainIpRequest) -> Result<M
                 (steps(&request, &explained, None))
                 p.muted.small { "The device would get " samp { (text(&explained.reply)) } }
                 @if !may_help { (remedies(visit, &explained)) }
-                @if allow.0.is_empty() { (command(&request)) }
+                @if is_blank(&allow) { (command(&request)) }
             }
             (allow)
         }
@@ -244,7 +244,7 @@ fn is_above_size_limit(refusal: &Refusal) -> bool {
 }
 
 /// The changes that end a refusal which is not about the address.
-async fn mending(visit: &Visit, refusal: &Refusal) -> Markup {
+async fn mending(visit: &Visit, refusal: &Refusal) -> Html {
     let (login, connector) = ([("user", refusal.user.as_str())], [("name", refusal.connector.as_str())]);
     let is_of_login = refusal.kind() == RefusalKind::Login || refusal.reply.starts_with("550 5.7.60");
     let possible = if is_above_size_limit(refusal) {
@@ -254,12 +254,12 @@ async fn mending(visit: &Visit, refusal: &Refusal) -> Markup {
             (refusal.kind() == RefusalKind::Login).then(|| begin("New password", "/change/rotate-login", &login));
         password.into_iter().chain([begin("Edit the login", "/change/edit-login", &login)]).collect()
     } else {
-        return Markup::default();
+        return Html::default();
     };
     html! { div.row { (changes(visit, "", &possible)) } }
 }
 
-fn over_quota(visit: &Visit, device: &Device) -> Markup {
+fn over_quota(visit: &Visit, device: &Device) -> Html {
     let client = if device.user.is_empty() { ("client-ip", &*device.address) } else { ("credential", &*device.user) };
     html! { div.row { (changes(visit, "", &[
         begin("Its held messages", "/queue", &[client, ("state", "held")]),
@@ -268,7 +268,7 @@ fn over_quota(visit: &Visit, device: &Device) -> Markup {
     ])) } }
 }
 
-fn remedies(visit: &Visit, explained: &ExplainIpReply) -> Markup {
+fn remedies(visit: &Visit, explained: &ExplainIpReply) -> Html {
     html! { @if let Some(buttons) = buttons(visit, &explained.remedies) { div.row { (buttons) } } (advice(&explained.remedies)) }
 }
 
@@ -283,7 +283,7 @@ fn step_of(refusal: &Refusal) -> usize {
 }
 
 /// The steps of `explained`. `failed_at` names a step that failed in the past, with its cause.
-fn steps(request: &ExplainIpRequest, explained: &ExplainIpReply, failed_at: Option<(usize, String)>) -> Markup {
+fn steps(request: &ExplainIpRequest, explained: &ExplainIpReply, failed_at: Option<(usize, String)>) -> Html {
     let index = |step: &str| match StepKind::parse(step) {
         Some(StepKind::Connect | StepKind::StartTls) => 0,
         Some(StepKind::Rcpt(_) | StepKind::QueueRule(_)) => 2,
@@ -320,7 +320,7 @@ fn steps(request: &ExplainIpRequest, explained: &ExplainIpReply, failed_at: Opti
     }
 }
 
-fn facts(device: &Device) -> Markup {
+fn facts(device: &Device) -> Html {
     let sent: u64 = device.sent.iter().map(|count| u64::from(*count)).sum();
     html! {
         dl.facts {
@@ -340,9 +340,9 @@ fn command(request: &ExplainIpRequest) -> Command {
 }
 
 /// The form that allows the device, with the connectors that would accept the attempt `request`.
-async fn allow(visit: &Visit, request: &ExplainIpRequest, device: Option<&Device>) -> Result<Markup, Failure> {
+async fn allow(visit: &Visit, request: &ExplainIpRequest, device: Option<&Device>) -> Result<Html, Failure> {
     let address = &request.ip;
-    let only = |words: Markup| html! { div { h3 { "Allow this device" } (words) (command(request)) } };
+    let only = |words: Html| html! { div { h3 { "Allow this device" } (words) (command(request)) } };
     if !visit.may(Task::AllowDevice) {
         return Ok(only(
             html! { p.muted { "Allowing a device needs the role " (Task::AllowDevice.role().as_str()) "." } },

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::devices::refusal_in_words;
 use posthouse_client::parse::grouped;
 use posthouse_proto::rpc;
@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::Field;
-use crate::ui::parts::{begin, changes, find, problem, record_gaps};
+use crate::ui::parts::{begin, changes, find, is_blank, problem, record_gaps};
 use crate::ui::text::{count, distance, local, moment, short};
 use crate::visit::{Page, ROWS, Visit};
 
@@ -52,7 +52,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let shown = named.clone().or_else(|| listed.devices.first().map(|device| device.address.clone()));
     let detail = match &shown {
         Some(address) => device::detail(visit, address).await?,
-        None => Markup::default(),
+        None => Html::default(),
     };
     let next = skip.saturating_add(ROWS);
     let content = html! {
@@ -90,7 +90,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     })
 }
 
-fn row(visit: &Visit, device: &Device, tab: &str, is_shown: bool) -> Markup {
+fn row(visit: &Visit, device: &Device, tab: &str, is_shown: bool) -> Html {
     let sum = |counts: &[u32], days: usize| counts.iter().take(days).map(|count| u64::from(*count)).sum::<u64>();
     let (number, words) = match &device.last_refusal {
         Some(refusal) if device.is_refused => match sum(&device.refused, 2) {
@@ -116,7 +116,7 @@ fn row(visit: &Visit, device: &Device, tab: &str, is_shown: bool) -> Markup {
 pub(crate) async fn test(visit: &Visit) -> Result<Page, Failure> {
     let params = &visit.params;
     let tested = async {
-        let Some(ip) = address(visit)? else { return Ok(Markup::default()) };
+        let Some(ip) = address(visit)? else { return Ok(Html::default()) };
         let request = v1::ExplainIpRequest {
             ip,
             port: params.parsed("port")?.unwrap_or(0),
@@ -140,7 +140,7 @@ pub(crate) async fn test(visit: &Visit) -> Result<Page, Failure> {
             div { button.primary { "Test" } }
         }
         @match &tested {
-            Ok(card) if card.0.is_empty() => p.muted { "This shows what Posthouse would answer to a device. Nothing is sent." },
+            Ok(card) if is_blank(card) => p.muted { "This shows what Posthouse would answer to a device. Nothing is sent." },
             Ok(card) => (card),
             Err(failure) => (problem(failure)),
         }

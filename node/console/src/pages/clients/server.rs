@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use jiff::Timestamp;
-use maud::{Markup, Render, html};
+use maud::{Html, Output, ToHtml, html};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1::{Certificate, ClusterStatusReply};
 
@@ -84,22 +84,22 @@ impl<'a> Server<'a> {
         Self { name: Some(name.to_owned()), certificate: Some(certificate), single, ..self }
     }
 
-    pub(crate) fn warning(&self) -> Markup {
-        let Some((host, machine)) = &self.single else { return Markup::default() };
+    pub(crate) fn warning(&self) -> Html {
+        let Some((host, machine)) = &self.single else { return Html::default() };
         let more = "A device that uses it cannot send while that machine is down. Give devices a virtual IP, the address of a \
                     load balancer, or a name that points to one of these.";
         answer(Tone::Warning, &format!("{host} is only {machine}."), more)
     }
 }
 
-impl Render for Server<'_> {
-    fn render(&self) -> Markup {
+impl ToHtml for Server<'_> {
+    fn append_html_to(&self, output: &mut Output) {
         let lacks_address = self.certificate.is_some_and(|one| !covers(&one.names, &self.address));
-        html! {
+        output.push(html! {
             strong #server { (text(self.name.as_ref().unwrap_or(&self.address))) }
             @if self.name.is_some() { p.hint { "Without DNS: " span #address { (text(&self.address)) } } }
             @if lacks_address { p.hint { "A device that checks the certificate needs a name of the certificate, not this address." } }
-        }
+        });
     }
 }
 
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn the_address_of_one_node_has_a_warning() {
-        assert!(Server::of(&without_fronts(), 25).warning().0.contains("10.0.0.1 is only n1."));
+        assert!(Server::of(&without_fronts(), 25).warning().into_string().contains("10.0.0.1 is only n1."));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The certificates that devices, browsers and next hops get.
 
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Certificate};
@@ -44,8 +44,8 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     list.answer(visit, |table| Page::new("Certificates", content(table)))
 }
 
-fn verdict(all: &[Certificate]) -> Markup {
-    let Some(first) = all.iter().min_by_key(|certificate| secs_left(certificate)) else { return Markup::default() };
+fn verdict(all: &[Certificate]) -> Html {
+    let Some(first) = all.iter().min_by_key(|certificate| secs_left(certificate)) else { return Html::default() };
     let (name, day) = (&first.name, day(&first.not_after));
     match state(first).0 {
         Tone::Bad => answer(Tone::Bad, &format!("Certificate {name} expired on {day}."), "Replace it."),

@@ -1,6 +1,6 @@
 //! Receive connectors: who may send where, and one connector with its changed settings and its ranges.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::connector::{auth_word, bind_words, relay_word, tls_word, values};
 use posthouse_client::words::{Tone, is_any};
 use posthouse_policy::connector::ReceiveConnector;
@@ -168,14 +168,14 @@ pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
 }
 
 /// The first aliases or rewrites of a connector; nothing if it has none.
-fn address_rules(title: &str, command: &'static str, rules: &[v1::AddressRule]) -> Markup {
+fn address_rules(title: &str, command: &'static str, rules: &[v1::AddressRule]) -> Html {
     let row =
         |rule: &v1::AddressRule| html! { th scope="row" { (text(&rule.pattern)) } td { (short(&rule.to.join(", "))) } };
     let table = Table::new(title, &["Pattern", "Becomes"], rules.iter().take(ROWS as usize).map(row));
     html! { @if !rules.is_empty() { (table) (Command::new(command)) } }
 }
 
-fn range(visit: &Visit, entry: &AllowlistEntry, findings: &[LintFinding]) -> Markup {
+fn range(visit: &Visit, entry: &AllowlistEntry, findings: &[LintFinding]) -> Html {
     html! {
         th scope="row" { span.number { (entry.range) } }
         td {

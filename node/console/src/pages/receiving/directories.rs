@@ -1,6 +1,6 @@
 //! Active Directory and other LDAP servers, whose accounts log in with their own passwords.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::connector::values;
 use posthouse_client::words::Tone;
 use posthouse_policy::credential::Directory;
@@ -73,7 +73,7 @@ pub(crate) async fn test(visit: &Visit) -> Result<Page, Failure> {
 }
 
 /// The fields of a new directory, or of the `present` one.
-pub(crate) fn fields(visit: &Visit, present: Option<&v1::Directory>) -> Markup {
+pub(crate) fn fields(visit: &Visit, present: Option<&v1::Directory>) -> Html {
     let (object, is_new) = (json(&present), present.is_none());
     let some = |is_first: bool| {
         let settings = editable::<Directory>().filter(|setting| FIRST.contains(&setting.name) == is_first);

@@ -1,6 +1,6 @@
 //! Charts in SVG. They have no `viewBox`: x is in per cent and y in pixels, so that text keeps its size at any width.
 
-use maud::{Markup, Render, html};
+use maud::{Html, Output, ToHtml, html};
 use posthouse_client::parse::grouped;
 
 use crate::ui::text::cut;
@@ -38,8 +38,8 @@ pub(super) struct Piece {
     pub(super) address: String,
 }
 
-impl Render for Chart<'_> {
-    fn render(&self) -> Markup {
+impl ToHtml for Chart<'_> {
+    fn append_html_to(&self, output: &mut Output) {
         let sums = self.bars.iter().map(|bar| bar.pieces.iter().map(|piece| piece.number).sum::<u64>());
         let largest = sums.chain(self.limit.as_ref().map(|(limit, _)| *limit)).max().unwrap_or(0).max(1);
         let step = step(largest, u64::from(self.height / 45).max(1));
@@ -48,7 +48,7 @@ impl Render for Chart<'_> {
         let y = |number: u64| format!("{:.1}", axis - number as f64 * scale);
         let below = if self.bars.iter().all(|bar| bar.group.is_empty()) { 26.0 } else { 40.0 };
         let room = 100.0 / self.bars.len() as f64;
-        html! { div.plot { svg.chart height=(axis + below) role="group" aria-label=(self.title) {
+        output.push(html! { div.plot { svg.chart height=(axis + below) role="group" aria-label=(self.title) {
             @for number in (0..=lines).map(|line| line.saturating_mul(step)) {
                 line.axis[number == 0] x2="100%" y1=(y(number)) y2=(y(number)) {}
                 text x="-8" y=(y(number)) dy="4" text-anchor="end" { (on_axis(number, step)) }
@@ -58,13 +58,13 @@ impl Render for Chart<'_> {
                 line.limit x2="100%" y1=(y(*limit)) y2=(y(*limit)) {}
                 text.note.bad x="100%" y=(y(*limit)) dy="-6" text-anchor="end" { (cut(label, 40)) }
             }
-        } } }
+        } } });
     }
 }
 
 impl Bar {
     /// The keyboard skips the links of a bar, because a table has them too.
-    fn drawn(&self, middle: f64, width: f64, axis: f64, scale: f64) -> Markup {
+    fn drawn(&self, middle: f64, width: f64, axis: f64, scale: f64) -> Html {
         let (mut top, mut pieces) = (axis, Vec::new());
         for piece in self.pieces.iter().filter(|piece| piece.number > 0) {
             let height = (piece.number as f64 * scale).max(1.0);
@@ -91,7 +91,7 @@ impl Bar {
 }
 
 /// One horizontal bar of shares of `whole`, each with its class.
-pub(super) fn meter(shares: &[(&str, u64)], whole: u64, is_thick: bool) -> Markup {
+pub(super) fn meter(shares: &[(&str, u64)], whole: u64, is_thick: bool) -> Html {
     let placed = shares.iter().filter(|(_, number)| *number > 0).scan(0.0, |end, (class, number)| {
         let width = (*number as f64 * 100.0 / whole.max(1) as f64).clamp(0.6, 100.0);
         *end += width;
@@ -103,12 +103,12 @@ pub(super) fn meter(shares: &[(&str, u64)], whole: u64, is_thick: bool) -> Marku
 }
 
 /// A colour in a chart's key.
-pub(super) fn swatch(class: &str) -> Markup {
+pub(super) fn swatch(class: &str) -> Html {
     html! { svg width="10" height="10" aria-hidden="true" { rect class=(class) width="10" height="10" rx="2" {} } }
 }
 
 /// The fill of the class `refused`.
-pub(super) fn stripes() -> Markup {
+pub(super) fn stripes() -> Html {
     html! { svg.unseen aria-hidden="true" {
         pattern #stripes width="4" height="4" patternUnits="userSpaceOnUse" patternTransform="rotate(45)" { rect width="4" height="4" {} path d="M2 0v4" {} }
     } }
@@ -139,7 +139,9 @@ mod tests {
         let hostile = || "\"></title></text><img>".to_owned();
         let piece = Piece { class: "failed", number: 1, title: hostile(), address: hostile() };
         let bar = Bar { pieces: vec![piece], label: hostile(), group: hostile(), ..Bar::default() };
-        let drawn = Chart { title: &hostile(), height: 90, bars: vec![bar], limit: Some((2, hostile())) }.render().0;
+        let drawn = Chart { title: &hostile(), height: 90, bars: vec![bar], limit: Some((2, hostile())) }
+            .to_html()
+            .into_string();
         assert_eq!(drawn.matches("&quot;&gt;&lt;/title&gt;&lt;/text&gt;&lt;img&gt;").count(), 6, "{drawn}");
     }
 }

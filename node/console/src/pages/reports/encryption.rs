@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::parse::grouped;
 use posthouse_client::words::Tone;
 use posthouse_proto::rpc;
@@ -50,7 +50,7 @@ pub(super) async fn old_handshakes(visit: &Visit, span: &Span) -> Result<ListFai
     Ok(reply)
 }
 
-pub(super) fn card(span: &Span, counts: &ReportReply, old: &ListFailedHandshakesReply) -> Markup {
+pub(super) fn card(span: &Span, counts: &ReportReply, old: &ListFailedHandshakesReply) -> Html {
     let all = devices(counts, old);
     let number = |level: Level| all.iter().filter(|device| device.level == level).count() as u64;
     let levels = [TLS13, TLS12, NO_TLS, OLD_TLS];

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use jiff::Unit;
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::connector::values;
 use posthouse_client::parse::grouped;
 use posthouse_proto::rpc;
@@ -55,7 +55,7 @@ impl Limits {
     }
 
     /// Shows the route that came nearest to its limit, or else the busiest route.
-    pub(super) fn card(&self, span: &Span, devices: &ReportReply) -> Markup {
+    pub(super) fn card(&self, span: &Span, devices: &ReportReply) -> Html {
         let limit = |row: &ReportRow| self.limits.get(&row.name).copied();
         let used = self.days.rows.iter().filter(|row| row.delivered_recipients > 0 && !row.is_other);
         let peak = used.max_by_key(|row| {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::parse::grouped;
 use posthouse_client::time_zone;
 use posthouse_client::words::Tone;
@@ -126,7 +126,7 @@ impl Named {
         )
     }
 
-    fn cards(&self, visit: &Visit, span: &Span, old: &ListFailedHandshakesReply) -> Markup {
+    fn cards(&self, visit: &Visit, span: &Span, old: &ListFailedHandshakesReply) -> Html {
         html! {
             div.thirds {
                 (DEVICES.card(visit, span, "Top devices", &self.devices))
@@ -155,7 +155,7 @@ fn headline(total: &ReportRow) -> String {
     }
 }
 
-fn figures(span: &Span, traffic: &Traffic<'_>, before: &ReportReply, named: Option<&Named>) -> Markup {
+fn figures(span: &Span, traffic: &Traffic<'_>, before: &ReportReply, named: Option<&Named>) -> Html {
     let delivered = traffic.total.delivered_recipients;
     // Only a period that was counted from its beginning can be compared.
     let is_whole = |total: &&ReportRow| {

@@ -1,6 +1,6 @@
 //! Mail by device, sender, recipient domain, login or connector.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{ReportReply, ReportRequest, ReportRow};
 
@@ -59,7 +59,7 @@ impl Dimension {
     }
 
     /// `reply` is sorted by [`Self::order`].
-    pub(super) fn card(&self, visit: &Visit, span: &Span, title: &str, reply: &ReportReply) -> Markup {
+    pub(super) fn card(&self, visit: &Visit, span: &Span, title: &str, reply: &ReportReply) -> Html {
         let order = self.order(visit);
         let rows: Vec<&ReportRow> =
             reply.rows.iter().filter(|row| !row.is_other && order.of(row) > 0).take(FEW).collect();

@@ -1,6 +1,6 @@
 //! What the cards of a report and their lists share.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::parse::grouped;
 use posthouse_proto::v1::RecordGap;
 
@@ -24,7 +24,7 @@ pub(super) struct Listing {
 }
 
 /// `list` is the name of its listing.
-pub(super) fn card(span: &Span, title: &str, list: &str, content: &Markup) -> Markup {
+pub(super) fn card(span: &Span, title: &str, list: &str, content: &Html) -> Html {
     html! { section.card {
         header { h2 { (title) } a href=(csv_address(span, list)) { "CSV" span.unseen { " of " (list) } } }
         (content)
@@ -35,7 +35,7 @@ pub(super) fn csv_address(span: &Span, list: &str) -> String {
     span.address(LIST, &[("of", list), ("csv", "on")])
 }
 
-pub(super) fn footer(span: &Span, list: &str, words: &str) -> Markup {
+pub(super) fn footer(span: &Span, list: &str, words: &str) -> Html {
     html! { footer.row { (words) a.end.unprinted href=(span.address(LIST, &[("of", list)])) { "Show all" span.unseen { " of " (list) } } } }
 }
 

@@ -1,7 +1,7 @@
 //! The time of a report, or of one of its bars: its parts, its words, and the lists behind its numbers.
 
 use jiff::{Timestamp, ToSpan, Unit, ZonedDateTime};
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::parse::grouped;
 use posthouse_proto::v1::{ReportRequest, ReportRow};
 
@@ -136,7 +136,7 @@ impl Span {
     }
 
     /// The form that chooses another period.
-    pub(super) fn form(&self, visit: &Visit) -> Markup {
+    pub(super) fn form(&self, visit: &Visit) -> Html {
         let first = |unit, steps| shown(begin(unit, Timestamp::now(), steps), "%F");
         let (week, year) = (first(Unit::Day, -6), first(Unit::Month, -11));
         let all = [["Today", "today", ""], ["7 days", &week, ""], ["30 days", "", ""], ["12 months", &year, ""]];

@@ -1,7 +1,7 @@
 //! All mail of a period: by day, by hour of the day, and by its time to delivery.
 
 use jiff::Unit;
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::parse::grouped;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{ReportReply, ReportRequest, ReportRow};
@@ -99,7 +99,7 @@ impl<'a> Traffic<'a> {
     }
 
     /// `causes` belong to [`PEAKS`].
-    pub(super) fn periods_card(&self, causes: &[String]) -> Markup {
+    pub(super) fn periods_card(&self, causes: &[String]) -> Html {
         let peaks = PEAKS
             .into_iter()
             .enumerate()
@@ -174,7 +174,7 @@ impl<'a> Traffic<'a> {
         self.listing(&format!("Mail per {per}"), self.words.unit, &per, self.parts.iter().map(row).collect())
     }
 
-    pub(super) fn hours_card(&self) -> Markup {
+    pub(super) fn hours_card(&self) -> Html {
         let (title, address) = ("Mail by hour of the day", self.span.address(LIST, &[("of", "hours")]));
         let bar = |(hour, numbers): (usize, &Numbers)| Bar {
             pieces: pieces(numbers, &format!("From {hour:02}:00"), |_| address.clone()),
@@ -240,7 +240,7 @@ impl<'a> Traffic<'a> {
         })
     }
 
-    pub(super) fn times_card(&self) -> Markup {
+    pub(super) fn times_card(&self) -> Html {
         let times = self.times();
         let largest = times.iter().map(|(_, number, _)| *number).max().unwrap_or(0);
         card(

@@ -1,6 +1,6 @@
 //! The messages and refusals among the results of a search.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::devices::refusal_in_words;
 use posthouse_client::messages::{recipients, sender};
 use posthouse_client::words::Tone;
@@ -27,13 +27,13 @@ struct Row<'a> {
     state: (Tone, &'static str),
 }
 
-pub(super) fn tab(visit: &Visit, search: &Search, found: &Found) -> Markup {
+pub(super) fn tab(visit: &Visit, search: &Search, found: &Found) -> Html {
     html! { a href=(listed(visit, search, "/messages", ("text", &search.request.text))) {
         "Messages " span { (found.messages.len()) @if found.further.is_some() { "+" } }
     } }
 }
 
-pub(super) fn card(visit: &Visit, search: &Search, found: &Found, rows_max: usize) -> Markup {
+pub(super) fn card(visit: &Visit, search: &Search, found: &Found, rows_max: usize) -> Html {
     let word = &search.request.text;
     let rows = found.messages.iter().map(|message| Row::of_message(message, found, word));
     let mut rows: Vec<Row<'_>> = rows.chain(found.refusals.iter().map(Row::of_refusal)).collect();
@@ -97,7 +97,7 @@ impl<'a> Row<'a> {
 }
 
 /// Links that narrow the search to one field, which has the whole text.
-fn fields_with_word(visit: &Visit, search: &Search, found: &Found) -> Markup {
+fn fields_with_word(visit: &Visit, search: &Search, found: &Found) -> Html {
     let (word, pattern) = (&search.request.text, &format!("*{}*", search.request.text));
     let count = |is: &dyn Fn(&TracedMessage) -> bool| found.messages.iter().filter(|message| is(message)).count();
     let mut fields = vec![

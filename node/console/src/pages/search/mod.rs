@@ -4,7 +4,7 @@ mod messages;
 mod objects;
 mod shortcuts;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::devices::state;
 use posthouse_client::parse::grouped;
 use posthouse_client::words::Tone;
@@ -59,7 +59,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     };
     let tabs =
         tabs(visit, &counts, if one_kind.is_some() { chosen } else { "all" }, &messages::tab(visit, &search, &found));
-    let around = |results: Markup| {
+    let around = |results: Html| {
         let content = html! {
             div {
                 h1 { "“" (short(word)) "” " (summary(&counts, &found)) }
@@ -152,7 +152,7 @@ fn scope(visit: &Visit, search: &Search) -> String {
     )
 }
 
-fn tabs(visit: &Visit, counts: &[([&str; 2], u64)], chosen: &str, messages: &Markup) -> Markup {
+fn tabs(visit: &Visit, counts: &[([&str; 2], u64)], chosen: &str, messages: &Html) -> Html {
     let all = [("all", None)].into_iter().chain(counts.iter().map(|(nouns, number)| (nouns[1], Some(*number))));
     html! { nav.tabs aria-label="Kinds" {
         @for (kind, number) in all {
@@ -165,7 +165,7 @@ fn tabs(visit: &Visit, counts: &[([&str; 2], u64)], chosen: &str, messages: &Mar
 }
 
 /// The first rows of a kind that has `number` hits.
-fn card(visit: &Visit, kind: &str, number: usize, rows: &Markup) -> Markup {
+fn card(visit: &Visit, kind: &str, number: usize, rows: &Html) -> Html {
     html! { section.card {
         header { h2 { (capital(kind)) } a href=(visit.here(&[("kind", kind), ("csv", FILE)])) { "CSV" span.unseen { " of " (kind) } } }
         (rows)
@@ -173,7 +173,7 @@ fn card(visit: &Visit, kind: &str, number: usize, rows: &Markup) -> Markup {
     } }
 }
 
-fn device_card(visit: &Visit, devices: &[v1::Device], word: &str) -> Markup {
+fn device_card(visit: &Visit, devices: &[v1::Device], word: &str) -> Html {
     let rows = html! { table.found {
         thead { tr { @for heading in DEVICE_HEADINGS { th scope="col" { (heading) } } } }
         tbody { @for device in devices.iter().take(FEW) { tr {
@@ -204,7 +204,7 @@ fn device_cells(device: &v1::Device, word: &str) -> Vec<Cell> {
     ]
 }
 
-fn object_card(visit: &Visit, kind: &Kind, word: &str) -> Markup {
+fn object_card(visit: &Visit, kind: &Kind, word: &str) -> Html {
     let rows = html! { ul.items.hits { @for hit in kind.hits.iter().take(FEW) { li {
         (mark(None, kind.icon))
         div { a href=(hit.address) { strong { (marked(&hit.name, word)) } } p.muted.small { (marked(&hit.detail, word)) } }

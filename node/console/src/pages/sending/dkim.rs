@@ -1,6 +1,6 @@
 //! DKIM keys with their DNS records, and the check of these records.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
@@ -56,12 +56,12 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     list.answer(visit, |table| Page::new("DKIM", html! { (top) (table) (Command::new("dkim list")) }))
 }
 
-fn record(key: &v1::DkimKey) -> Markup {
+fn record(key: &v1::DkimKey) -> Html {
     html! { p.command { samp { (key.record) } button type="button" data-copy=(key.record) aria-label={ "Copy the record of " (key.record_name) } hidden { "Copy" } } }
 }
 
 /// For the result of a change: what to publish for the key with this name in DNS.
-pub(crate) async fn to_publish(visit: &Visit, record_name: &str) -> Markup {
+pub(crate) async fn to_publish(visit: &Visit, record_name: &str) -> Html {
     let keys = visit.ask(rpc::ListDkimKeys, &v1::ListRequest::default()).await.unwrap_or_default().keys;
     html! {
         p { "Publish a TXT record with the name " strong #record-name { (text(record_name)) } ". The page DKIM has its text too." }

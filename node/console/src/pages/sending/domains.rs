@@ -1,6 +1,6 @@
 //! Accepted domains.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
@@ -38,7 +38,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     list.answer(visit, |table| Page::new("Domains", html! { (top) (table) (Command::new("domain list")) }))
 }
 
-pub(crate) fn fields(visit: &Visit) -> Markup {
+pub(crate) fn fields(visit: &Visit) -> Html {
     html! {
         div.form {
             (Field::new("name", "Domain", "corp.example, or *.corp.example with all subdomains").needed().show(visit))

@@ -1,6 +1,6 @@
 //! The routes with their state, and the test of a saved route.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use posthouse_client::connector::values;
 use posthouse_client::messages::{hop_error, messages};
 use posthouse_client::parse::grouped;
@@ -102,7 +102,7 @@ fn row(visit: &Visit, route: &Route, queue: &v1::QueueShapeReply, day: &v1::Repo
     ]
 }
 
-pub(crate) fn test_button(visit: &Visit, route: &Route) -> Markup {
+pub(crate) fn test_button(visit: &Visit, route: &Route) -> Html {
     // An address that this route is for. No message is sent to it.
     let example = |patterns: &Option<v1::StringList>| match values(patterns)
         .first()
@@ -173,7 +173,7 @@ pub(crate) async fn test(visit: &Visit) -> Result<Page, Failure> {
     Ok(Page { status, address: Some("/routes".to_owned()), ..Page::new("Test of a route", content) })
 }
 
-fn result(visit: &Visit, wanted: &str, reply: &v1::TestRouteReply) -> Markup {
+fn result(visit: &Visit, wanted: &str, reply: &v1::TestRouteReply) -> Html {
     let (route, node) = (&reply.route, &reply.node);
     html! {
         @if !wanted.is_empty() && wanted != route { (answer(Tone::Warning, &format!("The route {wanted} was not tested."), "Messages to this address take another route.")) }

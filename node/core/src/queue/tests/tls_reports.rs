@@ -8,7 +8,7 @@ use std::io::Read;
 use std::net::UdpSocket;
 
 use flate2::read::GzDecoder;
-use mail_parser::{MessageParser, MimeHeaders};
+use mail_parser::MessageParser;
 use posthouse_outbound::{Dns, DnsSettings, PolicySettings, TlsPolicies};
 use posthouse_runtime::clock::now_ms;
 use serde_json::{Value, json};
@@ -67,7 +67,7 @@ async fn each_day_brings_a_report_to_those_who_ask() {
     let attached = message.attachments().next().unwrap();
     assert!(attached.attachment_name().unwrap().starts_with("corp.example!x.example!"));
     let mut text = String::new();
-    GzDecoder::new(attached.contents()).read_to_string(&mut text).unwrap();
+    GzDecoder::new(&*attached.decoded()).read_to_string(&mut text).unwrap();
     let content: Value = serde_json::from_str(&text).unwrap();
     assert_eq!(content["contact-info"], "tls@corp.example");
     let policy = &content["policies"][0];

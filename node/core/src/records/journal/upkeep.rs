@@ -31,7 +31,7 @@ const INDEX_TIME: Duration = Duration::from_secs(1);
 pub(super) async fn prune(journal: Arc<Journal>) {
     let mut pruner = Pruner { journal, uncompacted: BTreeMap::new() };
     let mut names_ms = pruner.journal.retention().names_ms;
-    for round in 1_u64.. {
+    for round in 1..u64::MAX {
         tick(INTERVAL).await;
         // The writer reports errors.
         let _ = pruner.by_size().await;
@@ -119,7 +119,7 @@ impl Pruner {
                 if is_counter && cause != GapCause::Expired && doomed.iter().any(|one| one.journal == writer.head.id) {
                     writer.head.add_hole(kind, writer.head.began_ms, until_ms + 1);
                 }
-                writer.store.delete(kind, &doomed, Some(cause).filter(|_| !spares_objects))
+                writer.store.delete(kind, &doomed, (!spares_objects).then_some(cause))
             };
             self.journal.change(delete).await?;
         }
@@ -186,7 +186,7 @@ async fn refill_once(journal: &Arc<Journal>) -> Option<()> {
 /// Extends the search index every ten minutes, for so short a time that a rush of mail hardly pays for it. After a search
 /// that has met many entries without a filter, the index catches up completely.
 pub(super) async fn keep_search_index(journal: Arc<Journal>) {
-    for round in 1_u64.. {
+    for round in 1..u64::MAX {
         tick(INTERVAL).await;
         // Without the index, searches are only slower.
         if journal.opened().is_ok_and(|(store, _)| store.take_wish_for_index()) {

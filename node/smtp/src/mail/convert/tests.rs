@@ -1,7 +1,7 @@
 //! The edges of the conversion. The system test `delivery::content` has Python decode generated messages.
 #![allow(clippy::unwrap_used)]
 
-use mail_parser::{MessageParser, MimeHeaders};
+use mail_parser::MessageParser;
 use proptest::prelude::*;
 
 use super::form::has_long_line;
@@ -78,7 +78,7 @@ fn text_gets_the_shorter_encoding() {
             "{}",
             out.len()
         );
-        assert_eq!(MessageParser::new().parse(&out).unwrap().parts[0].contents(), text.as_bytes());
+        assert_eq!(MessageParser::new().parse(&out).unwrap().root_part().decoded(), text.as_bytes());
     }
 }
 

@@ -389,7 +389,7 @@ impl FrameQueue {
 
     fn begin_generation(&self) {
         self.has_unmarked.store(false, Ordering::SeqCst);
-        let _ = self.generation.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |last| last.checked_add(1));
+        let _ = self.generation.try_update(Ordering::SeqCst, Ordering::SeqCst, |last| last.checked_add(1));
     }
 
     /// A message is accepted without a copy.

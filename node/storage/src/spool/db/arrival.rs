@@ -100,7 +100,7 @@ impl RecipientsDigest {
 impl Arrival {
     pub(in crate::spool) fn of(record: &MessageRecord) -> Self {
         // Sorted, so that grouping thousands of recipients stays linear: this runs on the committer's thread.
-        let mut pending: SmallVec<[&Recipient; 4]> = record.pending().map(|(_, recipient)| recipient).collect();
+        let mut pending: SmallVec<&Recipient, 4> = record.pending().map(|(_, recipient)| recipient).collect();
         pending.sort_by(|a, b| a.path.domain().cmp(&b.path.domain()));
         let mut domains: Vec<PendingDomain> = Vec::with_capacity(1);
         for recipient in pending {

@@ -78,7 +78,7 @@ pub(in crate::spool) fn count_accepted(sums: &Sums, record: &MessageRecord, tls:
             (Count::Recipients, recipients as u64),
         ])
     };
-    let mut domains: smallvec::SmallVec<[&str; 4]> = record.recipients.iter().map(domain).collect();
+    let mut domains: smallvec::SmallVec<&str, 4> = record.recipients.iter().map(domain).collect();
     domains.sort_unstable();
     count(sums, record, record.received_at_ms, |hour| {
         domains.chunk_by(PartialEq::eq).for_each(|same| hour.of(Dimension::Domain, same[0]).add(&with(same.len())));

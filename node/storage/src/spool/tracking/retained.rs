@@ -113,7 +113,7 @@ impl Retention {
             excess = excess.saturating_sub(bytes);
             store.counters.freed_bytes.fetch_add(bytes, Ordering::Relaxed);
             let left = |all: u64| Some(all.saturating_sub(bytes));
-            let _ = store.counters.retained_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, left);
+            let _ = store.counters.retained_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, left);
         }
         Ok(())
     }

@@ -558,7 +558,7 @@ impl BatchTotals {
         if self.copies_added + self.copies_removed > 0 {
             // A copy whose end arrives twice was counted once.
             let change = |counter: &AtomicU64, added: u64, removed: u64| {
-                let _ = counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |all| {
+                let _ = counter.try_update(Ordering::Relaxed, Ordering::Relaxed, |all| {
                     Some((all + added).saturating_sub(removed))
                 });
             };

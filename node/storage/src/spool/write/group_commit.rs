@@ -64,7 +64,7 @@ impl Drop for OpenMessage {
         ended.fetch_add(1, Ordering::SeqCst);
         messages.fetch_sub(1, Ordering::SeqCst);
         // Only the last awaited message wakes the committer.
-        let left = awaited.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+        let left = awaited.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
         if left == Ok(1)
             && let Some(committer) = committer.get()
         {

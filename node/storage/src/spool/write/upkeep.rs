@@ -126,7 +126,7 @@ pub(in crate::spool) fn prune_tracking(store: &Store, now_ms: i64, limits: Track
     store.write(batch, false)?;
     // Soon after a start, deleted entries may not be counted yet.
     for (counter, removed) in [(&store.counters.tracked, removed), (&store.counters.tracking_bytes, removed_bytes)] {
-        let _ = counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |all| Some(all.saturating_sub(removed)));
+        counter.update(Ordering::Relaxed, Ordering::Relaxed, |all| all.saturating_sub(removed));
     }
     Ok(())
 }
@@ -169,7 +169,7 @@ fn delete_large_body_tables(store: &Store, state: &SpoolState) -> Result<(), Spo
             continue;
         }
         store.db.delete_file_in_range_cf(&body, &first, &last).map_err(io)?;
-        let _ = freed_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |all| Some(all.saturating_sub(size)));
+        freed_bytes.update(Ordering::Relaxed, Ordering::Relaxed, |all| all.saturating_sub(size));
     }
     Ok(())
 }
