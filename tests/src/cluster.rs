@@ -27,12 +27,11 @@ pub fn repository() -> PathBuf {
     Path::new(&package).parent().unwrap().to_owned()
 }
 
-/// A program of this build, which is beside the directory of the test's own executable.
+/// A program of this build. It is in the directory of the profile, somewhere above the test's own executable.
 pub fn binary(name: &str) -> PathBuf {
-    let deps = std::env::current_exe().unwrap();
-    let path = deps.parent().unwrap().parent().unwrap().join(name);
-    assert!(path.exists(), "{} is missing: run `cargo build --workspace` first", path.display());
-    path
+    let own = std::env::current_exe().unwrap();
+    let found = own.ancestors().map(|directory| directory.join(name)).find(|path| path.is_file());
+    found.unwrap_or_else(|| panic!("{name} is missing above {}: run `cargo build --workspace` first", own.display()))
 }
 
 /// Below the kernel's ephemeral ports, so that outgoing connections cannot take these ports.
