@@ -109,9 +109,29 @@ pub fn subject_has(subject: &str, part: &str) -> bool {
 /// Decodes the encoded words (RFC 2047) in a text.
 #[must_use]
 pub fn decoded_words(words: &str) -> String {
-    let field = format!("Subject: {words}\r\n\r\n");
+    let words: Vec<String> =
+        words.split(' ').map(|word| in_short_words(word).unwrap_or_else(|| word.to_owned())).collect();
+    let field = format!("Subject: {}\r\n\r\n", words.join(" "));
     let parsed = MessageParser::new().parse_headers(field.as_bytes());
     parsed.and_then(|parsed| parsed.subject().map(str::to_owned)).unwrap_or_default()
+}
+
+/// An encoded word that is too long for the parser, as several words. Mail clients decode words of any length.
+fn in_short_words(word: &str) -> Option<String> {
+    /// Whole groups of Base64, and less than the 998 octets that the parser reads.
+    const PIECE_BYTES: usize = 900;
+    let inner = word.strip_prefix("=?")?.strip_suffix("?=")?;
+    let (head, mut rest) = inner.rsplit_once('?')?;
+    let mut pieces = Vec::new();
+    while rest.len() > PIECE_BYTES {
+        // An escape such as `=C3` stays whole.
+        let escape = rest.get(PIECE_BYTES - 2..PIECE_BYTES)?.find('=');
+        let (piece, later) = rest.split_at(escape.map_or(PIECE_BYTES, |at| PIECE_BYTES - 2 + at));
+        pieces.push(format!("=?{head}?{piece}?="));
+        rest = later;
+    }
+    pieces.push(format!("=?{head}?{rest}?="));
+    Some(pieces.join(" "))
 }
 
 #[cfg(test)]

@@ -141,15 +141,20 @@ fn a_long_line_is_not_held_in_memory() {
 }
 
 #[test]
+fn an_encoded_word_that_is_longer_than_a_line_keeps_its_text() {
+    for (word, text) in [
+        (format!("q?x{}", "=C3=B6".repeat(400)), format!("x{}", "ö".repeat(400))),
+        (format!("b?{}", "eMO2".repeat(400)), "xö".repeat(400)),
+    ] {
+        let out = converted(&format!("Subject: =?utf-8?{word}?= =?utf-8?q?b?=\r\n\r\n"), BARE);
+        assert_eq!(MessageParser::new().parse(&out).unwrap().subject().unwrap(), format!("{text}b"), "{out}");
+    }
+}
+
+#[test]
 fn encoded_fields_read_as_before() {
     let long = "x".repeat(1200);
-    for subject in [
-        "Größe",
-        "a ö  \tü b",
-        "=?utf-8?q?=C3=A4?= ö =?utf-8?q?b?= c",
-        &long,
-        &format!("=?utf-8?q?{long}?= =?utf-8?q?b?="),
-    ] {
+    for subject in ["Größe", "a ö  \tü b", "=?utf-8?q?=C3=A4?= ö =?utf-8?q?b?= c", &long] {
         let message = format!(
             "Subject: {subject}\r\nTo: \"Müller, J\" <j@corp.example>, a@corp.example (Büro),Gäste: b@corp.example;\r\n\
              Date: 1 Jan 2026 00:00:00 +0100 (Mitteleuropäische Zeit)\r\n\
