@@ -15,6 +15,8 @@ use crate::world::{sleep, until};
 
 /// From the stop of a machine until its node starts without its volume.
 const REBOOT_MS: u64 = 2_000;
+/// A request to join may take effect so long after the volume has returned, and then replaces its member.
+const LATE_JOIN_MS: u64 = 15_000;
 /// How long older data wait for their budget, and how long a restored node may take to catch up.
 const PATIENCE_MS: u64 = 45_000;
 
@@ -85,6 +87,9 @@ impl Strike {
             && former.node_id < interim.node_id
         {
             world.spawn(signals::after_return(world, host, former, [noted, returned]));
+        }
+        if world.plan.has_budget() {
+            sleep(LATE_JOIN_MS).await;
         }
     }
 
