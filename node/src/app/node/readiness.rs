@@ -215,11 +215,10 @@ impl Node {
             let view = context.view();
             facts.is_member = view.state.facts.is_some();
             facts.spool_failing = context.spool.failing();
-            facts.draining = view
-                .state
-                .members
-                .get(&context.node_id)
-                .is_some_and(|found| found.value.state == MemberState::Draining);
+            let own = view.state.members.get(&context.node_id);
+            // A removed leader goes on until it has left the Raft group, and is then switched off.
+            facts.draining = own.is_some_and(|found| found.value.state == MemberState::Draining)
+                || view.state.was_removed(context.node_id);
             facts.has_connector = view.state.connectors.values().any(|found| found.value.enabled);
             let raft = context.raft.status();
             facts.has_leader = raft.has_leader;

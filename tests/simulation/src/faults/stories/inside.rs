@@ -21,11 +21,12 @@ pub(crate) const INSIDE: &[Story] = &[
     Story {
         name: "a full disk hangs for good",
         steps: &[
-            (8, Burst, Hero, 0),
-            (10, DiskIsFull, Hero, 9),
-            (11, Bounce, Hero, 0),
-            (18, DiskHangs, Hero, FOR_GOOD),
+            (9, Burst, Hero, 0),
+            (10, DiskIsFull, Hero, 1),
+            (10, Bounce, Hero, 0),
+            (12, DiskHangs, Hero, FOR_GOOD),
         ],
+        connectors: Some(&[Prefer]),
         ..ANY
     },
     Story {
@@ -95,6 +96,7 @@ pub(crate) const INSIDE: &[Story] = &[
         name: "each of two nodes is removed, and switched off at once",
         nodes: &[2],
         steps: &[(0, Remove, First, 1), (20, Remove, Second, 1), (40, Remove, First, 1)],
+        connectors: Some(&[Off]),
         ..ANY
     },
     Story {
