@@ -76,6 +76,8 @@ pub(crate) struct Message {
     has_lost_copy: bool,
     /// A fault has met its records, or those of its NDR, before it had two copies.
     pub(crate) was_struck_alone: bool,
+    /// Where and when it has gone from a queue to quarantine.
+    quarantines: Vec<(usize, u64)>,
     /// The recipients that some record has had as failed.
     failed: BTreeSet<String>,
     /// The recipients whose report has had a place.
@@ -213,6 +215,7 @@ pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
             failed_on: BTreeMap::new(),
             has_lost_copy: false,
             was_struck_alone: false,
+            quarantines: Vec::new(),
             failed: BTreeSet::new(),
             in_reports: BTreeSet::new(),
             owned_since_ms: BTreeMap::new(),

@@ -45,6 +45,8 @@ pub(crate) struct Record {
     pub(crate) is_failed: bool,
     pub(crate) is_quarantined: bool,
     pub(crate) copies: usize,
+    /// The node id and epoch under which each copy is stored.
+    pub(super) copied_for: BTreeSet<(u64, u64)>,
     pub(crate) is_held: bool,
     /// In quarantine until an administrator decides.
     pub(crate) is_parked: bool,
@@ -124,6 +126,17 @@ fn stored_records(image: &Image, id: u64) -> [Vec<Arc<Value>>; 3] {
     [values(image, "meta", id), values(image, "quarantine", &quarantined), values(image, "default", &copies)]
 }
 
+fn owners_of_copies(image: &Image, id: u64) -> BTreeSet<(u64, u64)> {
+    let prefix = [&b"c"[..], &id.to_be_bytes()].concat();
+    let family = image.family("default");
+    let owners = family.range(prefix.clone()..).map_while(|(key, _)| key.strip_prefix(prefix.as_slice()));
+    let numbers = |owner: &[u8]| match owner.as_chunks().0 {
+        [node_id, epoch] => Some((u64::from_be_bytes(*node_id), u64::from_be_bytes(*epoch))),
+        _ => None,
+    };
+    owners.filter_map(numbers).collect()
+}
+
 /// Prints the records of a message as they are stored.
 pub(crate) fn print_stored(number: usize) {
     for (host, id) in message(number).records.keys() {
@@ -151,6 +164,7 @@ fn read(image: &Image, id: u64) -> Option<(usize, bool, Record)> {
     let (is_queued, is_quarantined) = (!queued.is_empty(), !quarantined.is_empty());
     let (mut found, mut about) =
         (Record { is_queued, is_quarantined, copies: copies.len(), ..Record::default() }, None);
+    found.copied_for = owners_of_copies(image, id);
     let reasons = values(image, "quarantine", &[&id.to_be_bytes()[..], b"r"].concat());
     found.is_parked = reasons.iter().any(|reason| reason.bytes.starts_with(b"no member knows it"));
     // After the format's byte; a copy has its size and its number of chunks before that.
@@ -247,6 +261,9 @@ fn update(host: usize, id: u64, is_written: bool) {
             message.dated_ms.get_or_insert(record.received_ms);
             message.wants_copy |= wants_copy && message.ever.is_empty();
             message.ever.extend((!record.place_for.is_empty()).then_some(host));
+            if record.is_quarantined && before.as_ref().is_some_and(|one| one.is_queued) {
+                message.quarantines.push((host, true_ms()));
+            }
             // A successor may have had an older record in quarantine.
             let is_known_tenure = message.tenures.contains_key(&(host, record.tenure));
             let was_own = before.as_ref().is_some_and(|one| one.is_queued || one.is_quarantined && is_known_tenure);

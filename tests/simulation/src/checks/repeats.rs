@@ -79,6 +79,11 @@ fn cause(message: &Message, deliveries: &[Delivery], host: usize) -> Option<(&'s
     if deliveries.last()?.replied_ms.is_none() {
         return Some(("the next hop did not reply", None));
     }
+    let last = deliveries.last()?;
+    let attempt_ms = last.at_ms.saturating_sub(RECORDED_MS)..=last.replied_ms? + RECORDED_MS;
+    if message.quarantines.iter().any(|(on, at_ms)| *on == last.host && attempt_ms.contains(at_ms)) {
+        return Some(("it was found damaged during its attempt", None));
+    }
     let (reaching, all) = (message.faults(), reach::since(message.began_ms.saturating_sub(SETTLED_MS)));
     let ends_with_one_copy = !message.wants_copy && message.recipients.len() == 1;
     let row = |fault: &Struck, first: &Delivery| {

@@ -89,7 +89,7 @@ impl Message {
             let mut own = needed().filter(|(key, record)| key.1 == id && (record.is_queued || record.is_failed));
             own.any(|(&(owner, _), record)| {
                 let Some(shadow) = epochs::shadow_known_to(owner, record.tenure.0) else { return false };
-                needed().any(|(key, copy)| *key == (shadow, id) && copy.copies > 0)
+                needed().any(|(key, copy)| *key == (shadow, id) && copy.copied_for.contains(&record.tenure))
             })
         };
         let mut records = self.records.iter().filter(|(_, record)| self.needs(record));
