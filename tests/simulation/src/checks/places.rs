@@ -261,7 +261,7 @@ fn update(host: usize, id: u64, is_written: bool) {
             message.dated_ms.get_or_insert(record.received_ms);
             message.wants_copy |= wants_copy && message.ever.is_empty();
             message.ever.extend((!record.place_for.is_empty()).then_some(host));
-            if record.is_quarantined && before.as_ref().is_some_and(|one| one.is_queued) {
+            if record.is_quarantined && before.as_ref().is_some_and(|one| one.is_queued || one.is_failed) {
                 message.quarantines.push((host, true_ms()));
             }
             // A successor may have had an older record in quarantine.

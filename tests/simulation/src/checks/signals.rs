@@ -153,7 +153,8 @@ async fn check_accepting(world: &'static World, cluster_id: String, asked_ms: u6
 /// Whether no node could know at `asked_ms` that a message has one place: the fault came after the answer, or it is
 /// damage, which the next check at rest finds (durability.md).
 fn is_unknowable(message: &Message, asked_ms: u64) -> bool {
-    message.struck_ms >= Some(asked_ms) || message.records.values().any(|record| record.is_damaged)
+    let is_found_later = message.quarantines.iter().any(|(_, at_ms)| *at_ms >= asked_ms);
+    message.struck_ms >= Some(asked_ms) || is_found_later || message.records.values().any(|record| record.is_damaged)
 }
 
 /// The messages that have two places.
