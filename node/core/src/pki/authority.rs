@@ -81,7 +81,8 @@ impl KeyType {
     fn generate(self) -> Result<KeyPair, rcgen::Error> {
         match self {
             Self::Rsa => KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, rcgen::RsaKeySize::_2048),
-            Self::Ecdsa => KeyPair::generate(),
+            // The library's default is P-384, whose signatures with SHA-384 not every device verifies.
+            Self::Ecdsa => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256),
         }
     }
 }
@@ -102,7 +103,7 @@ impl Authority {
     /// # Errors
     /// When the library fails.
     pub fn create(cluster: &str, cluster_id: &str, now: OffsetDateTime) -> Result<(Self, Vec<u8>), PkiError> {
-        let key = KeyPair::generate()?;
+        let key = KeyType::Ecdsa.generate()?;
         let not_after = now + Duration::days(2 * IDENTITY_DAYS);
         let ca_pem = authority_params(cluster, cluster_id, now, not_after).self_signed(&key)?.pem();
         let der = key.serialize_der();
@@ -295,7 +296,7 @@ fn subject(common_name: &str, unit: &str, cluster_id: &str) -> DistinguishedName
 /// # Errors
 /// When the library fails.
 pub(super) fn request() -> Result<(KeyPair, String), PkiError> {
-    let key = KeyPair::generate()?;
+    let key = KeyType::Ecdsa.generate()?;
     let pem = CertificateParams::default().serialize_request(&key)?.pem()?;
     Ok((key, pem))
 }
@@ -336,4 +337,15 @@ pub fn certificate_details(chain_pem: &str) -> Result<(String, String, Vec<Strin
     }
     let not_after_ms = parsed.validity().not_after.timestamp() * 1000;
     Ok((parsed.subject().to_string(), parsed.issuer().to_string(), names, not_after_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_authority_signs_with_p256_and_sha256() {
+        let (authority, _) = Authority::create("mail", "id", OffsetDateTime::UNIX_EPOCH).unwrap();
+        assert_eq!(authority.key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
 }
