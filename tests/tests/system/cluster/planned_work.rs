@@ -37,7 +37,8 @@ fn a_silent_peer_keeps_no_node_from_joining_again() {
     cluster.front.as_ref().unwrap().signal(Signal::STOP);
 
     own.says("node leave --force --yes", 0, &[]);
-    own.says(&format!("node add --token {token}"), 0, &[]);
+    let name = &cluster.nodes[index].name;
+    own.says(&format!("node add --token {token} --replaces {name}"), 0, &[]);
     cluster.wait_healthy();
 }
 

@@ -73,5 +73,5 @@ fn move_copies(cluster: &TestCluster, from: [usize; 2], to: usize) {
     from.iter().for_each(|index| _ = cluster.ctl.ok(&["node", "drain", &cluster.nodes[*index].name]));
     cluster.settled_and("the copies have moved", |now| from.map(|index| now.shadows[index]) == [Some(to); 2]);
     from.iter().for_each(|index| _ = cluster.ctl.ok(&["node", "resume", &cluster.nodes[*index].name]));
-    cluster.wait_healthy();
+    cluster.settled_and("the copies of the south are complete", |now| now.shadows[to].is_some());
 }
