@@ -174,8 +174,9 @@ pub(crate) fn before_step(host: &Host, signal: Signal, asked_ms: u64, is_covered
             Signal::Ready | Signal::OkToStop if message.records.values().any(|record| record.is_parked) => false,
             _ => message.is_older_than(asked_ms) && message.wants_copy && is_covered(message),
         };
-        // A queue that has moved was read.
-        let may_be_unread = signal != Signal::Removal || is_recent(message.struck_ms);
+        // A queue is read when it moves.
+        let moved_ms = message.owned_since_ms.values().max().copied();
+        let may_be_unread = signal != Signal::Removal || is_recent(message.struck_ms) || message.struck_ms > moved_ms;
         if is_spoken_for && !(may_be_unread && is_unknowable(message, asked_ms)) {
             let what = format!("has its last place on {}, and {signal:?} says go on", host.name);
             fail(Check::Paced, Some(message.number), &what);

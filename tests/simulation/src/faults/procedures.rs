@@ -10,7 +10,7 @@ use super::{FOR_GOOD, Kind, Strike, model, rolling};
 use crate::checks::claims::{Check, fail};
 use crate::checks::orders::{self, Order};
 use crate::checks::signals::{self, Signal};
-use crate::checks::{places, records, single};
+use crate::checks::{places, records, single, spare};
 use crate::host::Host;
 use crate::outside::administrator::{self, Error, admin, local, member};
 use crate::outside::devices::{self, Mail};
@@ -58,7 +58,10 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
             }
             // The machine is switched off for good, and a new one takes its name.
             signals::before_step(host, Signal::Removal, asked_ms, |_| true);
-            host.replace("", None);
+            // After damage that no node has read, that would be a second loss.
+            if !(world.plan.has_budget() && spare::may_have_last_copy(host.number)) {
+                host.replace("", None);
+            }
             sleep(lasts_ms).await;
             administrator::join(world, host).await?;
         }
