@@ -36,7 +36,9 @@ pub(crate) fn on_refusal(number: usize) {
     journal::count("NDRs refused", 1);
     journal::note_message(number, "has an NDR that the next hop refuses");
     with_message(number, |message| {
-        let ndrs = message.records.values().filter(|record| record.is_report && record.is_queued);
+        // The record that was sent may have been damaged since, so its copy counts too.
+        let is_queued = |id: &str| message.records.values().any(|record| record.id == id && record.is_queued);
+        let ndrs = message.records.values().filter(|record| record.is_report && is_queued(&record.id));
         let failed: Vec<String> = ndrs.flat_map(|record| record.tells_of.iter().cloned()).collect();
         message.note_as_told(&failed);
     });
