@@ -120,8 +120,11 @@ pub fn decoded_words(words: &str) -> String {
 fn in_short_words(word: &str) -> Option<String> {
     /// Whole groups of Base64, and less than the 998 octets that the parser reads.
     const PIECE_BYTES: usize = 900;
+    /// The charset and the encoding, which each piece repeats.
+    const HEAD_BYTES_MAX: usize = 64;
     let inner = word.strip_prefix("=?")?.strip_suffix("?=")?;
-    let (head, mut rest) = inner.rsplit_once('?')?;
+    let is_one_word = |head: &str| head.len() <= HEAD_BYTES_MAX && head.matches('?').count() == 1;
+    let (head, mut rest) = inner.rsplit_once('?').filter(|(head, _)| is_one_word(head))?;
     let mut pieces = Vec::new();
     while rest.len() > PIECE_BYTES {
         // An escape such as `=C3` stays whole.
@@ -138,6 +141,12 @@ fn in_short_words(word: &str) -> Option<String> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn joined_encoded_words_are_not_repeated() {
+        let decoded = decoded_words(&format!("=?utf-8?q?first?==?utf-8?q?{}?=", "x".repeat(2000)));
+        assert_eq!(decoded.matches("first").count(), 1);
+    }
 
     #[test]
     fn filter_matches_address_or_domain() {
