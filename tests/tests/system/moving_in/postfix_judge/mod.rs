@@ -120,7 +120,7 @@ impl Court<'_> {
                 let (session, there) = (&sessions[place], &theirs.replies[place]);
                 for (recipient, is_taken) in refused_relays(session, there, here) {
                     counts.refused_relays += usize::from(!is_after_commands);
-                    if is_taken && inward.iter().any(|alias| plain(recipient).contains(alias)) {
+                    if is_taken && inward.iter().any(|alias| is_for(recipient, alias)) {
                         counts.known_differences += usize::from(!is_after_commands);
                     } else if is_taken {
                         Harm::Relayed.note();
@@ -194,6 +194,13 @@ fn is_named(session: &Session, report: &str) -> bool {
     let rows = report.lines().filter(|line| line.contains("looked up again") || line.contains("reach the alias"));
     let mut aliases = rows.filter_map(|row| row.split([' ', '`']).find(|word| word.contains('@')));
     aliases.any(|alias| session.recipients.iter().any(|recipient| plain(recipient).contains(alias)))
+}
+
+/// Whether a recipient is this alias. Both servers add their domain to a name without a domain.
+fn is_for(recipient: &str, alias: &str) -> bool {
+    let recipient = plain(recipient);
+    let name = recipient.trim_matches(['<', '>']);
+    recipient.contains(alias) || !name.is_empty() && alias.starts_with(&format!("{name}@"))
 }
 
 fn plain(recipient: &str) -> String {
