@@ -24,7 +24,10 @@ fn a_survivor_frees_the_mail_of_a_lost_site() {
     let (ctl, name) = (cluster.own_ctl(south), cluster.nodes[south].name.clone());
     move_copies(&cluster, north, south);
     ctl.says("connector set printers --shadow require", 0, &[]);
-    ctl.says("status", 0, &[&format!("site south ({name}) may fail"), "must not fail: the other nodes would have no"]);
+    // The copies of the south may move once more, to a node that has just been resumed.
+    let may_fail = format!("site south ({name}) may fail");
+    let status = until(START, "the south may fail", || Some(ctl.status()).filter(|status| status.contains(&may_fail)));
+    assert!(status.contains("must not fail: the other nodes would have no"), "{status}");
     ctl.says("node deliver-alone --with-copies --yes", 6, &["this node has a quorum"]);
 
     hop.refuses(Some("451 4.3.0 later"));
@@ -73,5 +76,5 @@ fn move_copies(cluster: &TestCluster, from: [usize; 2], to: usize) {
     from.iter().for_each(|index| _ = cluster.ctl.ok(&["node", "drain", &cluster.nodes[*index].name]));
     cluster.settled_and("the copies have moved", |now| from.map(|index| now.shadows[index]) == [Some(to); 2]);
     from.iter().for_each(|index| _ = cluster.ctl.ok(&["node", "resume", &cluster.nodes[*index].name]));
-    cluster.settled_and("the copies of the south are complete", |now| now.shadows[to].is_some());
+    cluster.wait_healthy();
 }
