@@ -19,8 +19,9 @@ use std::ops::RangeInclusive;
 use std::process::ExitCode;
 
 use clap::Parser;
-use clap::builder::PossibleValuesParser;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 
+use crate::faults::kinds::Kind;
 use crate::faults::stories;
 
 /// Set in the process of one seed. `determinism.c` reads it.
@@ -57,6 +58,9 @@ struct Arguments {
     /// Run only long runs inside the fault model, without a story
     #[arg(long, group = "kind")]
     no_stories: bool,
+    /// Draw the faults of long runs from these kinds, such as Crash,Destroy, if one of them fits the run
+    #[arg(long, value_delimiter = ',', value_name = "KINDS", value_parser = kinds(), hide_possible_values = true)]
+    faults: Vec<Kind>,
     /// Print the faults and the logs of all nodes; twice: also each write to a disk or socket; three times: debug logs
     #[arg(long, short, action = clap::ArgAction::Count)]
     verbose: u8,
@@ -64,6 +68,11 @@ struct Arguments {
 
 fn story_names() -> PossibleValuesParser {
     PossibleValuesParser::new(stories::all().map(|story| story.name))
+}
+
+fn kinds() -> impl TypedValueParser<Value = Kind> {
+    let names = PossibleValuesParser::new(Kind::ALL.iter().map(|kind| kind.name()));
+    names.try_map(|name| Kind::ALL.iter().copied().find(|kind| kind.name() == name).ok_or("no such kind"))
 }
 
 fn numbers(text: &str) -> Result<RangeInclusive<usize>, std::num::ParseIntError> {

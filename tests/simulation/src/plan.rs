@@ -99,7 +99,10 @@ impl Plan {
         if alone.is_none() {
             let fits =
                 |kind: &Kind| kind.fits(nodes, keeps_failed) && (scope == Scope::Hostile || kind.fits_model(nodes));
-            let possible: Vec<Kind> = Kind::ALL.iter().copied().filter(fits).collect();
+            let mut possible: Vec<Kind> = arguments.faults.iter().copied().filter(fits).collect();
+            if possible.is_empty() {
+                possible.extend(Kind::ALL.iter().copied().filter(fits));
+            }
             // A few kinds meet each other more often than all would.
             let kinds: Vec<Kind> = (0..random.within(4..=12)).map(|_| random.pick(&possible)).collect();
             opening.iter_mut().for_each(|fault| fault.lasts_ms = fault.lasts_ms.min(STORY_MS));

@@ -151,7 +151,10 @@ fn words(arguments: &Arguments) -> Vec<String> {
     let without = (!ranges.is_empty()).then(|| format!("--without={}", ranges.join(",")));
     let no_stories = arguments.no_stories.then(|| "--no-stories".to_owned());
     let story = arguments.story.as_ref().map(|name| format!("--story={name}"));
-    [format!("--seed={}", arguments.seed)].into_iter().chain(story).chain(no_stories).chain(without).collect()
+    let kinds: Vec<&str> = arguments.faults.iter().map(|kind| kind.name()).collect();
+    let faults = (!kinds.is_empty()).then(|| format!("--faults={}", kinds.join(",")));
+    let seed = Some(format!("--seed={}", arguments.seed));
+    [seed, story, no_stories, faults, without].into_iter().flatten().collect()
 }
 
 fn run_process(arguments: &Arguments) -> Outcome {

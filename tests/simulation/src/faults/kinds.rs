@@ -25,6 +25,10 @@ macro_rules! kinds {
         impl Kind {
             pub(crate) const ALL: &[Self] = &[$($(Self::$kind,)*)*];
 
+            pub(crate) fn name(self) -> &'static str {
+                match self { $($(Self::$kind => stringify!($kind),)*)* }
+            }
+
             pub(crate) fn class(self) -> Class {
                 match self { $($(Self::$kind)|* => Class::$class,)* }
             }
