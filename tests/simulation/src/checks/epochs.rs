@@ -16,7 +16,8 @@ use crate::host;
 /// A node decides once in a tick. Sessions that end during a drain lead to a few takeovers in a row, and not to so many.
 const EPOCHS_MAX: usize = 16;
 const WINDOW_TICKS: u128 = 20;
-/// How the key of a shadow assignment begins in the Raft store: an object, and its kind.
+/// How the keys of a member and of a shadow assignment begin in the Raft store: an object, and its kind.
+const MEMBER: [u8; 2] = [1, 9];
 const SHADOW_ASSIGNMENT: [u8; 2] = [1, 17];
 
 thread_local! {
@@ -34,7 +35,7 @@ pub(super) fn has_begun_since(host: usize, since_ms: u64) -> bool {
 fn objects(host: usize, prefix: &[u8]) -> Vec<Value> {
     let Some(raft) = stored::find(&Path::new(&host::name(host)).join("raft/db")) else { return Vec::new() };
     let state = lock(&raft).live.family("state");
-    let stored = state.iter().filter(|(key, _)| key.starts_with(prefix));
+    let stored = state.range(prefix.to_vec()..).take_while(|(key, _)| key.starts_with(prefix));
     let objects = stored.filter_map(|(_, value)| serde_json::from_slice::<Value>(value.bytes.get(1..)?).ok());
     objects.filter_map(|mut object| object.get_mut("value").map(Value::take)).collect()
 }
@@ -44,7 +45,7 @@ fn assignment(host: usize, node_id: u64) -> Option<Value> {
 }
 
 fn members(host: usize) -> impl Iterator<Item = Value> {
-    objects(host, &[]).into_iter().filter(|object| object["rpc_address"].is_string())
+    objects(host, &MEMBER).into_iter()
 }
 
 /// The epoch of a node in the state that a machine has applied.
