@@ -1,6 +1,8 @@
 //! The end of a hostile run, and its check *serves*: after the faults and the documented procedures, the cluster accepts
 //! and delivers new mail, or `status` is not healthy.
 
+use posthouse_proto::v1::ClusterStatusReply;
+use posthouse_proto::words::MailVerdict;
 use posthouse_simulated_machine::true_ms;
 
 use crate::checks::claims::{Check, fail};
@@ -23,17 +25,22 @@ pub(crate) async fn calm(world: &'static World, care: Care) {
     next_hop::take_everything();
     orders::all_are_released();
     let deadline_ms = true_ms() + PROCEDURES_MS;
-    while true_ms() < deadline_ms && !care.look_after().await.is_some_and(|status| status.healthy) {
+    while true_ms() < deadline_ms && !care.look_after().await.is_some_and(|status| exits_with_zero(&status)) {
         sleep(PAUSE_MS).await;
     }
 
     if delivers_new_mail(world).await {
         journal::count("hostile runs that deliver new mail in the end", 1);
-    } else if administrator::status(world).await.is_ok_and(|(_, status)| status.healthy) {
+    } else if administrator::status(world).await.is_ok_and(|(_, status)| exits_with_zero(&status)) {
         fail(Check::Serves, None, "no new message arrives, and status says healthy");
     } else {
         journal::count("hostile runs that end with a status that is not healthy", 1);
     }
+}
+
+/// monitoring.md: `status` exits with 1 if the cluster is not healthy, and if mail is refused or waits.
+fn exits_with_zero(status: &ClusterStatusReply) -> bool {
+    status.healthy && !matches!(status.verdict(), MailVerdict::Refused | MailVerdict::Waits)
 }
 
 /// Offers messages to one node after the other, until a message has arrived.

@@ -26,6 +26,8 @@ use crate::outside::number_in;
 const RECEIPT_MS: u64 = 10_000;
 /// A write waits no longer for a full or hanging disk.
 const WRITE_WAITS_MS: u64 = 30_000;
+/// monitoring-details.md: what a failed message counts towards the limit, besides its content.
+const KEPT_RECORD_BYTES: u64 = 1024;
 
 thread_local! {
     /// The bytes of failed messages that one node keeps, once a fault has made that small.
@@ -398,7 +400,7 @@ fn own_kept_bytes(host: usize) -> u64 {
     let own = |message: &Message| -> u64 {
         let ids = message.failed_on.iter().filter(|(_, first)| **first == host);
         let records = ids.filter_map(|(id, _)| message.records.get(&(host, *id)));
-        records.filter(|record| record.is_failed).map(|record| record.length).sum()
+        records.filter(|record| record.is_failed).map(|record| record.length + KEPT_RECORD_BYTES).sum()
     };
     MESSAGES.with_borrow(|all| all.iter().map(|message| own(message)).sum())
 }

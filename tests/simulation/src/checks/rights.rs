@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use posthouse_simulated_machine::true_ms;
 
 use super::claims::{Check, fail};
+use super::reach::{self, Effect};
 use super::returns;
 use crate::host;
 use crate::journal;
@@ -24,7 +25,8 @@ pub(crate) fn forget(host: usize) {
 
 /// The reply to `RCPT TO` in a session that began at `began_ms`.
 pub(crate) fn on_reply(host: usize, device: IpAddr, began_ms: u64, reply: &str) {
-    if reply.starts_with("550") {
+    // While its connector is disabled, a wider connector refuses the device although its range is still allowed.
+    if reply.starts_with("550") && !reach::any_since(began_ms, &[Effect::Uncopies]) {
         journal::count("refusals of a withdrawn range", 1);
         REFUSED_MS.with_borrow_mut(|refused| _ = refused.entry((host, device)).or_insert_with(true_ms));
     }
