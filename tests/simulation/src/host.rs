@@ -56,7 +56,7 @@ pub(crate) struct Host {
 }
 
 /// The member that a data directory belongs to.
-#[derive(Clone, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct Identity {
     pub(crate) cluster_id: String,
     pub(crate) node_id: u64,

@@ -14,7 +14,7 @@ use super::reach::{self, Effect, Struck};
 use super::rights;
 use crate::faults::kinds::Kind;
 use crate::host::{Host, Identity};
-use crate::journal::count;
+use crate::journal::{self, count};
 use crate::outside::administrator::{Error, admin};
 use crate::outside::{Connector, DEFAULT_PORT, devices, number_in};
 use crate::world::{Stage, World, sleep};
@@ -30,7 +30,8 @@ const ALL: u32 = 10_000;
 thread_local! {
     static WORLD: Cell<Option<&'static World>> = const { Cell::new(None) };
     static EVENTS: RefCell<Vec<Event>> = const { RefCell::new(Vec::new()) };
-    static REMOVED: RefCell<Vec<Identity>> = const { RefCell::new(Vec::new()) };
+    /// Members that were removed, each with the time from which its records may reach no other member.
+    static REMOVED: RefCell<Vec<(Identity, u64)>> = const { RefCell::new(Vec::new()) };
     static ATTEMPTS: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -48,9 +49,7 @@ enum Fact {
 struct Event {
     fact: Fact,
     host: usize,
-    cluster_id: String,
-    /// The node was removed by force before it.
-    is_removed: bool,
+    identity: Option<Identity>,
     true_ms: u64,
     /// Its earliest and latest time by the clock of the node.
     clock_ms: (i64, i64),
@@ -73,17 +72,25 @@ type Gaps = [Vec<v1::RecordGap>; 4];
 fn note(fact: Fact, host: usize, took_ms: u64, now_ms: i64) {
     let Some(machine) = WORLD.get().map(|world| &world.hosts[host]) else { return };
     let identity = machine.identity();
-    let is_removed = identity.as_ref().is_some_and(|one| REMOVED.with_borrow(|removed| removed.contains(one)));
-    let cluster_id = identity.map(|one| one.cluster_id).unwrap_or_default();
     let clock_ms = (now_ms - took_ms.cast_signed() * 11 / 10, now_ms);
-    EVENTS.with_borrow_mut(|events| {
-        events.push(Event { fact, host, cluster_id, is_removed, true_ms: true_ms(), clock_ms })
-    });
+    EVENTS.with_borrow_mut(|events| events.push(Event { fact, host, identity, true_ms: true_ms(), clock_ms }));
 }
 
 /// The node runs on, and learns of its removal later.
-pub(crate) fn on_forced_removal(identity: Option<Identity>) {
-    REMOVED.with_borrow_mut(|removed| removed.extend(identity));
+pub(crate) fn on_removal(identity: Option<Identity>, asked_ms: u64) {
+    REMOVED.with_borrow_mut(|removed| removed.extend(identity.map(|identity| (identity, asked_ms))));
+}
+
+impl Event {
+    fn is_of_cluster(&self, cluster_id: &str) -> bool {
+        self.identity.as_ref().is_some_and(|identity| identity.cluster_id == cluster_id)
+    }
+
+    fn follows_removal(&self) -> bool {
+        let is_before =
+            |(node, asked_ms): &(Identity, u64)| self.identity.as_ref() == Some(node) && *asked_ms <= self.true_ms;
+        REMOVED.with_borrow(|removed| removed.iter().any(is_before))
+    }
 }
 
 pub(super) fn on_acknowledged(number: usize, host: usize) {
@@ -239,7 +246,7 @@ fn is_partly_deleted(number: usize, gaps: &[v1::RecordGap]) -> bool {
 /// The check *complete*.
 fn complete(world: &World, host: &Host, answer: &Answer, gaps: &Gaps) {
     let cluster_id = host.identity().map(|one| one.cluster_id).unwrap_or_default();
-    for event in missing(answer).into_iter().filter(|event| event.cluster_id == cluster_id) {
+    for event in missing(answer).into_iter().filter(|event| event.is_of_cluster(&cluster_id)) {
         let gaps = &gaps[match event.fact {
             Fact::Tracked(_) => 0,
             Fact::Counted(_) => 1,
@@ -260,11 +267,14 @@ fn complete(world: &World, host: &Host, answer: &Answer, gaps: &Gaps) {
         let removals = || gaps.iter().filter(is_of_node).filter(|gap| gap.cause == "removed");
         // records.md: a wrong clock moves records and gaps.
         let may_have_moved = has_wrong_clock(&event, removals().next().is_some());
-        // journal.md: what a node records after its removal reaches no member.
+        // journal.md: what a node records after `node remove` has fetched its journal reaches no member.
         let has_left = is_after(&[Effect::Forgets, Effect::Leaves, Effect::BeginsAgain]);
-        let is_after_removal = event.is_removed || has_left && removals().any(|gap| gap.to < to);
+        let is_after_removal = event.follows_removal() || has_left && removals().any(|gap| gap.to < to);
         if !may_have_moved && !is_after_removal {
-            fail(Check::Complete, None, &format!("{} lacks {event:?} of {to}, and names only {gaps:?}", host.name));
+            let of_node: Vec<String> =
+                gaps.iter().filter(is_of_node).map(|gap| format!("{} to {}", gap.from, gap.to)).collect();
+            journal::note(format!("gaps of {}: {of_node:#?}", world.hosts[event.host].name));
+            fail(Check::Complete, None, &format!("{} lacks {event:?} of {to}, and names no gap for it", host.name));
         }
     }
     // A spool brings the tracking of an earlier cluster, and not its counts.

@@ -70,9 +70,7 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
             if kind == Kind::RemoveDead {
                 host.cut_power(false);
             }
-            let identity = host.identity();
             strike.remove(true).await?;
-            records::on_forced_removal(identity);
             sleep(lasts_ms).await;
             administrator::join(world, host).await?;
         }
@@ -163,7 +161,9 @@ impl Strike {
         let request = v1::RemoveNodeRequest { node: self.host.name.clone(), force, ..Default::default() };
         let member = member(self.world).await?;
         let identity = member.identity().ok_or("the node is in no cluster")?;
+        let (removed, asked_ms) = (self.host.identity(), true_ms());
         let revision = admin!(self.world, member, RemoveNode, request)?.revision;
+        records::on_removal(removed, asked_ms);
         if self.world.plan.has_secret {
             single::removed(self.host, identity.cluster_id, revision);
         }
