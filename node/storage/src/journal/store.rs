@@ -174,6 +174,13 @@ impl JournalStore {
         self.write(batch, [replica])
     }
 
+    /// Notes that these journals exist. If their last source is lost before they are fetched, their time is a gap, also
+    /// where the refill of a later journal has relied on them.
+    pub fn note_journals(&self, heads: &[Head]) -> Result<(), JournalError> {
+        let unknown = heads.iter().filter(|head| self.replica(head.id).is_none());
+        self.write(WriteBatch::default(), unknown.map(|head| self.replica_of(head)))
+    }
+
     /// Makes all changes so far survive a power cut.
     pub fn sync(&self) -> Result<(), JournalError> {
         Ok(self.db.flush_wal(true)?)

@@ -142,6 +142,23 @@ fn gaps_lie_between_what_journals_cover() {
 }
 
 #[test]
+fn a_journal_that_was_only_offered_is_a_gap() {
+    // n1 has lost its records at 500. Its refill has left out what it had fetched again of its first journal.
+    let first = Head { position: 7, began_ms: 10, complete_to_ms: 500, ..head(1, "n1") };
+    let mut second = Head { began_ms: 500, covers_from_ms: [(Kind::TRACKING, 0)].into(), ..head(2, "n1") };
+    let (store, dir) = open();
+    store.append(&mut second, &[]).unwrap();
+    store.note_journals(&[first, second.clone()]).unwrap();
+    drop(store);
+
+    let replicas = JournalStore::open(dir.path(), "cluster").unwrap().replicas();
+    let heads: Vec<&Head> = replicas.values().map(|replica| &replica.head).collect();
+    let gaps = find_gaps(&heads, &[("n1".to_owned(), Tail::Current(2))].into(), Kind::TRACKING, 10);
+    assert_eq!(gaps.iter().map(|gap| (gap.from_ms, gap.to_ms)).collect::<Vec<_>>(), [(10, 500)]);
+    assert_eq!(replicas[&2].head, second, "a known journal stays as it is");
+}
+
+#[test]
 fn a_restore_leaves_a_gap_of_all_nodes() {
     let restored = Head { began_ms: 30, complete_to_ms: 90, cause_before: GapCause::DiskReplaced, ..head(1, "n1") };
     let members = [("n1".to_owned(), Tail::Current(1)), ("n2".to_owned(), Tail::Current(2))].into();

@@ -229,7 +229,9 @@ impl Puller {
         }
         let (mut pulls, own) = (self.pulls.clone(), self.own);
         let mut gone = Vec::new();
+        let unknown = self.unknown_offers();
         let store = self.journal.change(move |writer, _| {
+            writer.store.note_journals(&unknown)?;
             for part in parts.into_iter().filter(|_| writer.head.id == own) {
                 let (Some(mut pull), Ok(source)) =
                     (pulls.remove(&part.id), serde_json::from_slice::<Replica>(&part.replica))
@@ -257,6 +259,16 @@ impl Puller {
             self.change_link(|link| link.offers.retain(|id, _| !gone.contains(id)));
         }
         Ok(())
+    }
+
+    /// The heads of the member's journals with entries of which this disk has no trace.
+    fn unknown_offers(&self) -> Vec<Head> {
+        let Ok((store, _)) = self.journal.opened() else { return Vec::new() };
+        let links = self.journal.links.borrow();
+        let offers = links.get(&self.name).into_iter().flat_map(|link| link.offers.values());
+        let unknown = offers.filter(|offer| store.replica(offer.head.id).is_none());
+        let with_entries = unknown.filter(|offer| offer.highest > 0 && !offer.is_spent(now_ms()));
+        with_entries.map(|offer| offer.head.clone()).collect()
     }
 
     /// Begins the pulls of the journals of which the member has more, and that no other link brings.
