@@ -295,16 +295,18 @@ impl Round<'_> {
         }
     }
 
-    /// Queues the best record of a message, unless it may have ended without any member knowing of it.
+    /// Queues the best record of a message, unless it may have ended without any member knowing of it. That concerns only
+    /// records that a disk has brought: tombstones wait for the records that a member has stored as a member.
     async fn adoption(&self, own: &Own, answers: &[Answer]) -> Result<Disposal, CallError> {
         let key = best_record(own);
+        let is_brought = |key| matches!(key, RecordKey::Copy(owner) if owner.is_brought() || key == FOREIGN);
+        if !own.found.records.iter().all(|record| is_brought(record.key)) {
+            return Ok(Disposal::Adopt(key));
+        }
+
         let mut tracked_from = answers.iter().map(|answer| answer.tracked_from).max();
-        // A message of this machine has not ended here, however old it is.
-        if matches!(key, RecordKey::Copy(owner) if !owner.is_brought() && owner.node_id != self.shared.node_id()) {
-            let own = self.shared.deps.spool.copies().tracked_from().await?;
-            tracked_from = tracked_from.max(Some(own));
-        } else if own.standing.wants_copy {
-            // But it may have ended on the disk that this machine had meanwhile.
+        if own.standing.wants_copy {
+            // It may have ended on the disk that this machine had meanwhile.
             tracked_from = tracked_from.max(Some(self.shared.deps.spool.copies().displaced_at().await?));
         }
         // Or on this disk, before an older copy of it was put back.

@@ -35,6 +35,26 @@ async fn a_disk_that_fails_unasked_counts_its_leftovers() {
 }
 
 #[tokio::test]
+async fn only_brought_records_wait_after_a_replacement() {
+    let (_, [node, replaced]) = cluster().await;
+    // Its messages are in no queue of this cluster.
+    let (_, [source]) = cluster().await;
+    let former_member = 7;
+    let of_member = node.copy_new_message(&source, CopyOwner { node_id: former_member, epoch: 1 }).await;
+    let brought = node.copy_new_message(&source, CopyOwner { node_id: former_member, epoch: u64::MAX }).await;
+    // Ids count milliseconds.
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    replaced.spool.copies().note_replacing("another spool").await.unwrap();
+
+    node.shared.deps.raft.confirm_state();
+    node.spawn(leftovers::run);
+    wait_until("a round has run", async || node.shared.leftovers().asked_under.is_some()).await;
+    assert!(node.has_queued(of_member).await, "its end would have left a tombstone");
+    let parked = node.spool.quarantine().entries().await.unwrap();
+    assert_eq!(parked.iter().map(|entry| entry.id).collect::<Vec<_>>(), [brought], "it may have ended long ago");
+}
+
+#[tokio::test]
 async fn a_removed_node_has_no_confirmed_state() {
     let (mut log, [_, node]) = cluster().await;
     node.shared.deps.raft.confirm_state();
