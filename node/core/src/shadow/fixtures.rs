@@ -130,6 +130,21 @@ impl TestNode {
         node
     }
 
+    /// Forgets what it has in memory about its copies, as after a start. Its server keeps the earlier state.
+    pub(super) async fn start_again(&mut self) {
+        self.spool.copies().count().await.unwrap();
+        let ShadowDeps { raft, spool, queue, dialer, node_id, .. } = &self.shared.deps;
+        let deps = ShadowDeps {
+            raft: raft.clone(),
+            spool: spool.clone(),
+            queue: queue.clone(),
+            dialer: dialer.clone(),
+            node_id: *node_id,
+            lease: Lease::default(),
+        };
+        self.shared = Arc::new(Shared::open(deps, &self.shared.scope).await.unwrap());
+    }
+
     pub(super) fn id(&self) -> u64 {
         self.shared.node_id()
     }

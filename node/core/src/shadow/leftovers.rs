@@ -13,7 +13,7 @@ use posthouse_proto::v1 as pb;
 use posthouse_runtime::system::small_in_simulation;
 use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{
-    CopyOwner, Disposal, MessageFate, MessageId, QuarantineReason, RecordKey, SpoolError, UnknownCopy,
+    CopyOwner, Disposal, MessageFate, MessageId, QuarantineReason, RecordKey, Spool, SpoolError, UnknownCopy,
 };
 use tokio::time::Instant;
 
@@ -62,6 +62,13 @@ pub struct Leftovers {
     pub beyond_repair: Vec<MessageId>,
 }
 
+impl Leftovers {
+    /// No member is known to have the records that the disk has brought. They stay unclaimed if a fault prevents the round.
+    pub(super) fn before_first_round(spool: &Spool) -> Self {
+        Self { unclaimed: spool.copies().brought(), ..Self::default() }
+    }
+}
+
 /// One round of questions.
 struct Round<'a> {
     shared: &'a Shared,
@@ -93,7 +100,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         }
         if spool.is_failing() {
             // It stays so until a restart.
-            return shared.count_unasked().await;
+            return;
         }
         if began < due_at || !shared.is_confirmed() || !shared.may_take_over(state, epoch) {
             continue;
@@ -105,6 +112,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
         let ended = round.run().await;
         round.to_compare.iter().for_each(|primary| _ = shared.begin_receiving(*primary));
         match ended {
+            // The round has passed over what the disk could not read or queue.
+            Ok(()) if spool.is_failing() => {}
             Ok(()) => *shared.leftovers() = round.left,
             Err(CallError::Spool(SpoolError::Reassigned | SpoolError::TakenOver)) => round.is_open = true,
             Err(error) => {
@@ -421,20 +430,6 @@ pub(super) async fn forget_ends(shared: Arc<Shared>) {
 impl Shared {
     pub(super) fn leftovers(&self) -> MutexGuard<'_, Leftovers> {
         self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// For a disk that has failed before its first round was complete: no member is known to have the records that it has
-    /// brought from an earlier membership.
-    async fn count_unasked(&self) {
-        if self.leftovers().asked_under.is_some() {
-            return;
-        }
-        // All count if the disk cannot tell.
-        self.leftovers().unclaimed = self.deps.spool.stats().copies;
-        if let Ok(mut copies) = self.deps.spool.copies().count().await {
-            copies.retain(|owner, _| owner.is_brought() || *owner == CopyOwner::FOREIGN);
-            self.leftovers().unclaimed = copies.values().map(|(messages, _)| messages).sum();
-        }
     }
 
     /// Whether a quorum has just confirmed a state with this node as a member. An older state may lack members and

@@ -25,12 +25,29 @@ async fn no_round_runs_without_a_quorum() {
 }
 
 #[tokio::test]
-async fn a_disk_that_fails_unasked_counts_its_leftovers() {
-    let (_, [node, other]) = cluster().await;
+async fn brought_records_are_unclaimed_from_the_start() {
+    let (_, [mut node, other]) = cluster().await;
     node.copy_new_message(&other, CopyOwner::FOREIGN).await;
-    node.fail_disk().await;
 
-    leftovers::run(Arc::clone(&node.shared)).await;
+    node.start_again().await;
+    assert_eq!(node.shared.leftovers().unclaimed, 1, "this disk may have the last record, and fail before a round");
+}
+
+#[tokio::test]
+async fn a_round_on_a_disk_that_fails_settles_nothing() {
+    let (_, [mut node, other]) = cluster().await;
+    node.copy_new_message(&other, CopyOwner::FOREIGN).await;
+    node.start_again().await;
+
+    // The other node answers the first question of the round after its next write.
+    let hold = other.spool.hold_writes().await;
+    let fail_during_round = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        node.fail_disk().await;
+        drop(hold);
+    };
+    node.shared.deps.raft.confirm_state();
+    tokio::join!(leftovers::run(Arc::clone(&node.shared)), fail_during_round);
     assert_eq!(node.shared.leftovers().unclaimed, 1, "this disk may have the last record of the message");
 }
 

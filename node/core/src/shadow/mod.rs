@@ -270,6 +270,7 @@ impl Shared {
         }
         let taken_alone = watch::Sender::new(deps.spool.copies().taken_alone().await?);
         let link = LinkFacts { answered_ms: AtomicU64::new(uptime_ms()), ..LinkFacts::default() };
+        let leftovers = Mutex::new(Leftovers::before_first_round(&deps.spool));
         Ok(Self {
             single_before,
             deps,
@@ -286,7 +287,7 @@ impl Shared {
             compare_again: Notify::new(),
             receiving: Mutex::default(),
             large_clients: watch::Sender::default(),
-            leftovers: Mutex::default(),
+            leftovers,
             adopted: Mutex::default(),
             collected: Mutex::default(),
             scope: scope.clone(),

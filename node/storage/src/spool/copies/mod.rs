@@ -364,6 +364,9 @@ impl Store {
         // The committer counts on, so a few may be missing until the next count.
         self.counters.copies.store(messages, Ordering::Relaxed);
         self.counters.copy_bytes.store(bytes, Ordering::Relaxed);
+
+        let brought = counts.iter().filter(|(owner, _)| owner.is_brought() || **owner == CopyOwner::FOREIGN);
+        self.counters.brought_copies.store(brought.map(|(_, (messages, _))| messages).sum(), Ordering::Relaxed);
         Ok(counts)
     }
 

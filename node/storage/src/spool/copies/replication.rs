@@ -340,6 +340,13 @@ impl Copies<'_> {
         run_blocking(move || store.count_copies()).await
     }
 
+    /// How many copies are from an earlier membership or another cluster, as of the start or the last [`Self::count`].
+    /// It reads no disk.
+    #[must_use]
+    pub fn brought(self) -> u64 {
+        self.spool.store.counters.brought_copies.load(Ordering::Relaxed)
+    }
+
     /// How many messages of this machine have left its queue and wait for a receipt, and how many copies it has for
     /// other nodes.
     ///

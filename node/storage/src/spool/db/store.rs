@@ -99,6 +99,8 @@ pub(in crate::spool) struct Counters {
     /// Copies of other nodes' messages, and own messages that another node has taken over.
     pub(in crate::spool) copies: AtomicU64,
     pub(in crate::spool) copy_bytes: AtomicU64,
+    /// The copies from an earlier membership or another cluster, at the last count of all copies.
+    pub(in crate::spool) brought_copies: AtomicU64,
     /// Size of the delivered messages that are kept for resending.
     pub(in crate::spool) retained_bytes: AtomicU64,
     /// Table files begun for parts of large copies.
