@@ -9,8 +9,8 @@ use posthouse_simulated_machine::drive::Health;
 use posthouse_simulated_machine::true_ms;
 
 use crate::checks::claims::{Check, Scope, fail};
-use crate::checks::places::Record;
 use crate::checks::reach::{self, Effect};
+use crate::checks::spool_format::Record;
 use crate::checks::{self, Message, ndrs, orders, signals, verdict};
 use crate::faults::model;
 use crate::host::Host;

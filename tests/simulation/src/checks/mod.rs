@@ -15,6 +15,7 @@ pub(crate) mod rights;
 pub(crate) mod signals;
 pub(crate) mod single;
 pub(crate) mod spare;
+pub(crate) mod spool_format;
 pub(crate) mod verdict;
 
 use std::cell::{Cell, RefCell};
@@ -27,9 +28,9 @@ use posthouse_simulated_machine::true_ms;
 
 use self::claims::{Check, fail};
 use self::orders::Ordered;
-use self::places::Record;
 use self::reach::Effect;
 use self::repeats::Delivery;
+use self::spool_format::Record;
 use crate::faults::Aim;
 use crate::host;
 use crate::journal;

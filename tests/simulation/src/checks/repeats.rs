@@ -4,8 +4,8 @@
 use posthouse_simulated_machine::true_ms;
 
 use super::claims::{Check, fail};
-use super::places::Record;
 use super::reach::{self, Effect, RECORDED_MS, SETTLED_MS, Struck};
+use super::spool_format::Record;
 use super::{Arrival, Message, epochs, message, with_message};
 use crate::host;
 use crate::journal;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::places::{self, Record};
+use super::places;
+use super::spool_format::Record;
 use super::{Message, epochs, message, messages, reach, with_message};
 
 /// Whether each message can do without its places on a machine.
