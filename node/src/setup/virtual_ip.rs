@@ -51,11 +51,7 @@ pub(super) async fn set_up(plan: &mut Plan, args: &SetupArgs, node: &mut Process
     let before = Group::of_file(&files::read(KEEPALIVED_FILE)?.unwrap_or_default());
     let was_active = system::is_active(KEEPALIVED_UNIT).await;
 
-    let fronts = wait_until_listed(machine, node, was_active).await?;
-    let received = receive_from_holder(machine, vips, &fronts, report).await?;
-    if received.is_none() && !was_active && !machine.is_founding {
-        must_be_free(vips).await?;
-    }
+    let (fronts, received) = find_holder(machine, vips, node, was_active, report).await?;
     let known_id = received.as_ref().or(before.as_ref()).map(|group| group.id);
     let id = args.virtual_router_id.or(known_id).unwrap_or_else(|| vrrp::default_id(machine.public_address()));
     let wanted = Group { id, addresses: machine.vips().into_iter().collect() };
@@ -103,6 +99,30 @@ pub(super) fn dropped(machine: &Machine) -> Result<Vec<IpAddr>> {
     }
     let before = Group::of_file(&files::read(KEEPALIVED_FILE)?.unwrap_or_default());
     Ok(before.into_iter().flat_map(|group| group.addresses).filter(|old| !vips.contains(old)).collect())
+}
+
+/// Returns all fronts, and what the holder among them advertises. A busy front reports late, and the address may be moving, so
+/// the machine that answers for it counts as foreign only if no front claims the address in time.
+async fn find_holder(
+    machine: &Machine,
+    vips: &VirtualIps,
+    node: &mut Process,
+    was_active: bool,
+    report: &Report,
+) -> Result<(Vec<v1::Front>, Option<Group>)> {
+    let began = Instant::now();
+    loop {
+        let fronts = wait_until_listed(machine, node, was_active).await?;
+        let received = receive_from_holder(machine, vips, &fronts, report).await?;
+        if received.is_some() || was_active || machine.is_founding {
+            return Ok((fronts, received));
+        }
+        match must_be_free(vips).await {
+            Ok(()) => return Ok((fronts, None)),
+            Err(_) if fronts.len() > 1 && began.elapsed() < HOLDER_TIMEOUT => tokio::time::sleep(ELECTION_WAIT).await,
+            Err(error) => return Err(error),
+        }
+    }
 }
 
 /// No front of this cluster holds the virtual IPs. A restored cluster has the addresses of its original, which may run.

@@ -1,10 +1,15 @@
 //! What `posthouse setup` leaves on a machine: no token in a log, and nothing that outlives the machine.
 
-use posthouse_tests::site::{Page, Site, join_line, join_token};
+use std::thread;
+use std::time::Duration;
+
+use posthouse_tests::site::{Machine, Page, Site, join_line, join_token};
 
 use super::setup::{FIRST, INSTALL, refuses};
 
 const TOKENS_LEFT: &str = "posthousectl cluster join-token list -o json | jq -j '[.tokens[].uses_left] | add // 0'";
+/// Longer than setup waits for the first report of a front.
+const REPORTS_ARE_LATE: Duration = Duration::from_secs(11);
 
 #[test]
 #[ignore = "extended: boots machines"]
@@ -21,7 +26,7 @@ fn setup_leaves_nothing_that_admits_a_machine() {
 
     let answers = format!("{}\\ny\\n", join_token(&second));
     n2.run(&format!("printf '{answers}' | script -qec 'sudo posthouse setup --join' /dev/null"));
-    n3.run(&join_line(&second));
+    joins_although_fronts_report_late(n3, [n1, n2], &join_line(&second));
     for machine in [n2, n3] {
         let journal = machine.run("sudo journalctl --sync; sudo journalctl -o cat");
         assert!(journal.contains("posthouse setup --join") && !journal.contains("PHJ1-"), "{journal}");
@@ -52,4 +57,23 @@ fn setup_leaves_nothing_that_admits_a_machine() {
     );
     n1.until("{ sudo posthousectl status 2>&1 || true; } | grep 'n9 needs a join token'");
     assert_eq!(n2.until("posthousectl node list -o name"), "n2\nn3\n");
+}
+
+/// Without the reports, the holder of the virtual IP looks like a foreign machine. keepalived pauses too, so that the address stays.
+fn joins_although_fronts_report_late(joining: &Machine, members: [&Machine; 2], command: &str) {
+    let signal = |name: &str, units: &str| {
+        for member in members {
+            member.run(&format!("sudo systemctl kill --signal {name} {units}"));
+        }
+    };
+
+    thread::scope(|scope| {
+        signal("STOP", "keepalived");
+        signal("STOP", "posthouse-front");
+        let setup = scope.spawn(|| joining.run(command));
+        joining.until("systemctl is-active posthouse-peers");
+        thread::sleep(REPORTS_ARE_LATE);
+        signal("CONT", "posthouse-front keepalived");
+        setup.join().unwrap();
+    });
 }
