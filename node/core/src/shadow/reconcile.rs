@@ -47,9 +47,11 @@ impl Shared {
             if is_shadow {
                 // A frame leaves before this disk has it, so the shadow may list a message that is being written.
                 copies.await_writes().await?;
-                let own = copies.list_own(after, until, PAGE_ENTRIES).await?;
+                let mut own = copies.list_own(after, until, PAGE_ENTRIES).await?;
                 until = own.get(PAGE_ENTRIES - 1).map_or(until, |last| last.id);
                 there.retain(|id, _| *id <= until);
+                // Older messages belong to a successor. A new copy would give them a second owner at the next takeover.
+                own.retain(|one| one.epoch >= epoch);
                 let differs = |one: &CopyEntry| there.remove(&one.id).is_none_or(|copy| copy.digest != one.digest);
                 missing = own.into_iter().filter(differs).map(|one| one.id).collect();
             }

@@ -30,3 +30,19 @@ async fn a_lost_message_is_fetched_from_the_shadow() {
     assert!(primary.has_queued(id).await);
     assert_eq!(shadow.copies_of(owner).await, [id]);
 }
+
+#[tokio::test]
+async fn a_message_of_an_ended_epoch_gets_no_new_copy() {
+    let (mut log, [primary, shadow]) = cluster().await;
+    let ended = log.set_shadow(&primary, &shadow);
+    // It is still in the queue, as on a disk that fails before it has given it up.
+    primary.accept().await;
+    log.start_takeover(ended, &shadow);
+    let present = log.set_shadow(&primary, &shadow);
+    log.publish([&primary, &shadow]);
+    primary.spool.copies().begin_epoch(present.epoch).await.unwrap();
+    let newer = primary.accept().await;
+
+    primary.complete_shadow().await;
+    assert_eq!(shadow.copies_of(present).await, [newer], "two successors would deliver the older message");
+}
