@@ -113,7 +113,7 @@ const REPLIES: &[KnownReply] = &[
         "451 4.3.2",
         "",
         "The cluster is not configured yet.",
-        "It formed by itself, and has no domain, relay right or login. Its nodes may have started without their disks.",
+        "It has no domain, relay right or login. If it is not new, its nodes may have started without their disks.",
         "posthousectl status",
     ),
     known(

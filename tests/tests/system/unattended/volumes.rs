@@ -124,7 +124,7 @@ fn a_new_cluster_defers_mail(farm: &Farm) {
     assert!(text.lines().next().unwrap().contains("MAIL IS REFUSED"), "{text}");
     super::ansible::the_playbook_goes_on(&ctl);
     let explain = "explain ip 127.0.31.7 --from scan@corp.example --to a@partner.example";
-    ctl.says(explain, 1, &["451 4.3.2", "formed by itself", "posthousectl connector create relay"]);
+    ctl.says(explain, 1, &["451 4.3.2", "no domain, relay right or login yet", "posthousectl connector create relay"]);
 
     let logins = "--auth-mechanism tls,basic_auth --permission-groups anonymous_users,exchange_users";
     ctl.says(&format!("connector create logins --from 127.0.71.18 {logins}"), 0, &[]);
