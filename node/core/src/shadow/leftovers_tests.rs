@@ -63,9 +63,13 @@ async fn only_brought_records_wait_after_a_replacement() {
     tokio::time::sleep(Duration::from_millis(2)).await;
     replaced.spool.copies().note_replacing("another spool").await.unwrap();
 
-    node.shared.deps.raft.confirm_state();
     node.spawn(leftovers::run);
-    wait_until("a round has run", async || node.shared.leftovers().asked_under.is_some()).await;
+    let has_judged = async || {
+        // A confirmation lasts three seconds.
+        node.shared.deps.raft.confirm_state();
+        node.shared.leftovers().asked_under.is_some()
+    };
+    wait_until("a round has run", has_judged).await;
     assert!(node.has_queued(of_member).await, "its end would have left a tombstone");
     let parked = node.spool.quarantine().entries().await.unwrap();
     assert_eq!(parked.iter().map(|entry| entry.id).collect::<Vec<_>>(), [brought], "it may have ended long ago");
