@@ -67,7 +67,9 @@ pub(crate) struct Message {
     pub(crate) wants_copy: bool,
     /// When a fault last took a place.
     struck_ms: Option<u64>,
-    /// The same while there were enough places for a receipt and a leftover.
+    /// When a damaged record was last written again. It is a place only from the sync on.
+    mended_ms: Option<u64>,
+    /// When a fault last took a place while there were enough places for a receipt and a leftover.
     receipt_struck_ms: Option<u64>,
     /// When a lost disk took one of its two places, until it has two again.
     halved_ms: Option<u64>,
@@ -211,6 +213,7 @@ pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
             ever: BTreeSet::new(),
             wants_copy: false,
             struck_ms: None,
+            mended_ms: None,
             receipt_struck_ms: None,
             halved_ms: None,
             failed_on: BTreeMap::new(),

@@ -82,6 +82,9 @@ fn update(host: usize, id: u64, is_written: bool) {
         };
         let since_ms = if is_written { true_ms() } else { message.began_ms };
         message.stays.entry(host).or_insert((since_ms, 0)).1 = u64::MAX;
+        if before.as_ref().is_some_and(|one| one.is_damaged) && !record.is_damaged {
+            message.mended_ms = Some(true_ms());
+        }
         if record.is_failed {
             message.failed_on.entry(id).or_insert(host);
         }

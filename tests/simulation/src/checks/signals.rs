@@ -154,7 +154,8 @@ async fn check_accepting(world: &'static World, cluster_id: String, asked_ms: u6
 /// damage, which the next check at rest finds (durability.md).
 fn is_unknowable(message: &Message, asked_ms: u64) -> bool {
     let is_found_later = message.quarantines.iter().any(|(_, at_ms)| *at_ms >= asked_ms);
-    message.struck_ms >= Some(asked_ms) || is_found_later || message.records.values().any(|record| record.is_damaged)
+    let was_damaged = message.mended_ms >= Some(asked_ms) || message.records.values().any(|record| record.is_damaged);
+    message.struck_ms >= Some(asked_ms) || is_found_later || was_damaged
 }
 
 /// The messages that have two places.
