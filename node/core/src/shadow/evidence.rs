@@ -30,8 +30,12 @@ impl EvidenceReader {
         let Some(shared) = self.0.upgrade() else { return };
         let (evidence, damage) = (shared.evidence(), shared.damage());
         let leftovers = shared.leftovers();
-        status.is_asking = leftovers.asked_under != Some(evidence.assignments) || leftovers.asked_about != damage;
-        (status.unclaimed, status.damaged) = (leftovers.unclaimed, leftovers.damaged);
+        let has_new_damage = leftovers.asked_about != damage;
+        status.is_asking = leftovers.asked_under != Some(evidence.assignments) || has_new_damage;
+        status.unclaimed = leftovers.unclaimed;
+        // Damage counts from when it is found. The round that asks about it ends later.
+        let (flawed, _) = damage;
+        status.damaged = if has_new_damage { leftovers.damaged.max(flawed as u64) } else { leftovers.damaged };
         status.evidence = Some(evidence);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use posthouse_proto::v1 as pb;
 use tokio::time::Instant;
 
 use super::fixtures::cluster;
@@ -31,4 +32,17 @@ async fn a_copy_that_is_not_confirmed_does_not_count() {
     let evidence = primary.shadows().evidence();
     assert_eq!(evidence.complete_on, None, "the primary's disk has the only record");
     assert_eq!(evidence.single, 1);
+}
+
+#[tokio::test]
+async fn damage_counts_before_a_round_has_asked_about_it() {
+    let (_, [node]) = cluster().await;
+    let id = node.accept().await;
+    node.spool.damage(id);
+    let found = node.spool.copies().examine(vec![id], true).await;
+    assert!(!found[0].is_whole);
+
+    let mut status = pb::CopyStatus::default();
+    node.shadows().evidence_reader().refresh(&mut status);
+    assert_eq!(status.damaged, 1, "the shadow's disk has the only whole record");
 }
