@@ -134,12 +134,15 @@ impl Care {
     fn note(&self, status: &v1::ClusterStatusReply, asked_ms: u64) {
         let world = self.world;
         self.led_ms.set(true_ms());
+        // Until Raft has dropped a replaced voter, a majority still needs that voter or all the others.
+        let has_former_voter = status.members.iter().filter(|one| one.voter).count() < status.voters as usize;
         for host in world.nodes() {
             let is_well = |one: &v1::Member| one.reachable && !one.raft_has_stopped && !has_failed(status, one);
             let found = status.members.iter().find(|one| one.name == host.name).filter(|one| is_well(one));
             // Of an even number of nodes, one node has no vote.
             let has_its_vote = |one: &v1::Member| one.voter || status.voters as usize >= (world.plan.nodes - 1) | 1;
             let is_current = found.is_some_and(|one| one.lag == 0 && has_its_vote(one))
+                && !has_former_voter
                 && !host.is_given_up.get()
                 && !world.needs_reset.get();
             let is_healed = is_current && reach::heals(host.number, asked_ms);
