@@ -13,7 +13,8 @@ Checks format and lints, and runs the unit tests and the quick system tests. Wit
 skipped. It ends with the minutes of each step, and the tests that took the most processor time.
 
 With nextest, a failed test is repeated once, alone, unless it has found a lost, altered, repeated or wrongly relayed
-message, or a panic. If the repeat passes, the gate passes and ends with "FLAKY: NAME".
+message, or a panic. Nor are unit tests of the queue, the copies or the spool repeated, or more than ten tests. If the
+repeat passes, the gate passes and ends with "FLAKY: NAME".
 
   --extended   run the rest of CI instead, as root: the other system tests, the simulation, booted machines, the previous
                release, large servers, a browser, measured times, runs under load, licences and the quickstart
