@@ -51,8 +51,17 @@ impl Device {
         self.visit(id, recipient).outcome
     }
 
+    /// Sends a message like [`Self::send`], with these further lines.
+    pub fn send_text(&self, id: &str, recipient: &str, text: &str) -> Outcome {
+        self.visit_with(id, recipient, text).outcome
+    }
+
     /// Sends a message like [`Self::send`], and also returns the banner.
     pub fn visit(&self, id: &str, recipient: &str) -> Visit {
+        self.visit_with(id, recipient, "")
+    }
+
+    fn visit_with(&self, id: &str, recipient: &str, text: &str) -> Visit {
         let began = Instant::now();
         let not_greeted = |outcome| Visit { outcome, greeted: None };
         let mut dialog = match Dialog::connect(self.source, self.target) {
@@ -65,15 +74,15 @@ impl Device {
             Err(error) => return not_greeted(Outcome::NoBanner(error.to_string())),
         };
         let greeted = Some((banner, began.elapsed()));
-        Visit { outcome: converse(&mut dialog, id, recipient), greeted }
+        Visit { outcome: converse(&mut dialog, id, recipient, text), greeted }
     }
 }
 
 /// The dialogue after the banner.
-fn converse(dialog: &mut Dialog, id: &str, recipient: &str) -> Outcome {
+fn converse(dialog: &mut Dialog, id: &str, recipient: &str, text: &str) -> Outcome {
     let body = format!(
         "From: <scan@corp.example>\r\nTo: <{recipient}>\r\nMessage-ID: <{id}@device.example>\r\n\
-         Subject: {id}\r\n\r\nmessage {id}\r\n.\r\n"
+         Subject: {id}\r\n\r\nmessage {id}\r\n{text}.\r\n"
     );
     let steps: [(&str, &str); 4] = [
         ("EHLO device.example", "250"),

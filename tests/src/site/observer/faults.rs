@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::table::{Failure, Fault, Part, Reach};
+use super::table::{Failure, Fault, Part, Reach, Step};
 use super::{Flow, MACHINES, Observer, impostors};
 use crate::faults::netns::run;
 use crate::servers::directory::PASSWORD;
@@ -16,6 +16,8 @@ use crate::site::{MAIL_SERVER, NAME_SERVERS, OFFICE, hop_address};
 
 /// Tokens end soon, so that a fault of their endpoint matters within the test.
 const TOKEN: Answers = Answers::Token { expires_in: Some(20) };
+/// The standby of all routes that have a standby. No fault strikes it.
+const STANDBY: &str = "r250.hops.example:25";
 const PROXY_PORT: u16 = 3128;
 /// How long a slow disk takes for a sync, at most.
 const SLOW_SYNC: Duration = Duration::from_millis(400);
@@ -54,12 +56,16 @@ impl Observer {
         let mut stage = Stage { fault, flows: Vec::new(), number, endpoint: None };
         // Each message has a new domain, which no cache of names has.
         let mut senders = vec![Self::printer(&format!("m#@d#.r{number}.example"))];
-        match fault.0 {
-            Part::SmartHost => self.add_route(number, "--to HOST:25"),
-            Part::Mx => self.add_route(number, "--mx"),
-            Part::Password => {
-                self.add_route(number, &format!("--to HOST:25 --auth-user r{number} --auth-password-file password"));
+        let login = match fault {
+            Fault(Part::Password, ..) | Fault(_, Failure::HangsAt(Step::Auth), _) => {
+                format!("--auth-user r{number} --auth-password-file password")
             }
+            _ => String::new(),
+        };
+        match fault.0 {
+            Part::SmartHost | Part::Password => self.add_route(number, &format!("--to HOST:25 {login}")),
+            Part::PreferredHost => self.add_route(number, &format!("--to HOST:25 --to {STANDBY} {login}")),
+            Part::Mx => self.add_route(number, "--mx"),
             Part::TokenEndpoint | Part::HttpProxy | Part::OauthSecret => {
                 stage.endpoint = Some(self.add_oauth_route(number, fault.0 == Part::HttpProxy));
             }
@@ -127,7 +133,7 @@ impl Observer {
                 Box::new(|| ())
             }
             Part::NameServer => break_all(&NAME_SERVERS.map(|(_, address)| address).join(", "), "53"),
-            Part::SmartHost | Part::Mx => break_all(&hop, "25"),
+            Part::SmartHost | Part::PreferredHost | Part::Mx => break_all(&hop, "25"),
             Part::TokenEndpoint => break_all(&hop, "443"),
             Part::HttpProxy => break_all(&hop, &PROXY_PORT.to_string()),
             Part::Directory => break_all(&hop, self.directory.url.rsplit(':').next().unwrap()),
@@ -188,17 +194,20 @@ impl Observer {
 
     /// Breaks the connections of a machine to these addresses and ports, open connections too.
     pub fn break_connections(&self, machine: &str, addresses: &str, ports: &str, Fault(part, failure, _): Fault) {
-        let is_smtp = matches!(part, Part::SmartHost | Part::Mx);
+        let is_smtp = matches!(part, Part::SmartHost | Part::PreferredHost | Part::Mx);
+        let packets = format!("ip daddr {{ {addresses} }} meta l4proto {{ tcp, udp }} th dport {{ {ports} }}");
         let divert = |port: u16| ("divert", format!("dnat to {MAIL_SERVER}:{port}"));
         let (chain, action) = match failure {
+            Failure::LargePackets => {
+                return self.nft(machine, &format!("add rule ip faults block {packets} meta length > 1400 drop"));
+            }
             Failure::Refused => ("block", "reject".to_owned()),
             Failure::Dropped => ("block", "drop".to_owned()),
             Failure::Silent => divert(impostors::SILENT),
-            Failure::Error => divert(if is_smtp { impostors::REFUSING_SMTP } else { impostors::ERROR }),
-            Failure::Expired => divert(impostors::EXPIRED_SMTP),
-            _ => divert(if is_smtp { impostors::UNTRUSTED_SMTP } else { impostors::UNTRUSTED_TLS }),
+            _ if is_smtp => divert(impostors::smtp_port(failure)),
+            Failure::Error => divert(impostors::ERROR),
+            _ => divert(impostors::UNTRUSTED_TLS),
         };
-        let packets = format!("ip daddr {{ {addresses} }} meta l4proto {{ tcp, udp }} th dport {{ {ports} }}");
         // Packets of new connections have been diverted before they come to the last rule.
         self.nft(
             machine,
@@ -212,6 +221,7 @@ impl Observer {
             self.nft(machine, "flush table ip faults");
         }
         self.impostors.hang_up();
+        self.mailbox.hang_up();
     }
 
     fn nft(&self, machine: &str, rules: &str) {

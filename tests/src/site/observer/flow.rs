@@ -44,6 +44,7 @@ pub struct Flow {
 pub struct Message {
     pub recipient: String,
     pub sent: Instant,
+    is_accepted: bool,
     /// Why it was not accepted.
     pub refusal: Option<String>,
 }
@@ -81,6 +82,20 @@ impl Flow {
         messages
     }
 
+    /// The longest time that an accepted message has taken, or has been under way. A message does not count while a node
+    /// must wait for the reply to its data.
+    pub fn longest_wait_since(&self, since: Instant) -> Duration {
+        let messages = self.messages.lock().unwrap();
+        let accepted = messages.iter().filter(|message| message.sent >= since && message.is_accepted);
+        let waits = accepted.filter(|message| !self.mailbox.owes_reply(&message.recipient)).map(|message| {
+            self.mailbox
+                .arrival(&message.recipient)
+                .unwrap_or_else(Instant::now)
+                .saturating_duration_since(message.sent)
+        });
+        waits.max().unwrap_or_default()
+    }
+
     /// How many of the newest messages have arrived without a gap. The very last message may be under way.
     pub fn arrived_in_a_row(&self, since: Instant) -> usize {
         let messages = self.messages.lock().unwrap();
@@ -103,11 +118,18 @@ impl Sender {
     fn send_and_note(&self, recipient: String, messages: &Mutex<Vec<Message>>) {
         let place = {
             let mut messages = messages.lock().unwrap();
-            messages.push(Message { recipient: recipient.clone(), sent: Instant::now(), refusal: None });
+            messages.push(Message {
+                recipient: recipient.clone(),
+                sent: Instant::now(),
+                is_accepted: false,
+                refusal: None,
+            });
             messages.len() - 1
         };
         let refusal = self.send(&recipient);
-        messages.lock().unwrap()[place].refusal = refusal;
+        let message = &mut messages.lock().unwrap()[place];
+        message.is_accepted = refusal.is_none();
+        message.refusal = refusal;
     }
 
     /// Returns why the message was not accepted.
@@ -116,7 +138,7 @@ impl Sender {
             return self.submit(login, recipient).err().map(|error| error.to_string());
         }
         let id = recipient.replace('@', ".");
-        match Device::new(&self.source, (VIRTUAL_IP, 25).into()).send(&id, recipient) {
+        match Device::new(&self.source, (VIRTUAL_IP, 25).into()).send_text(&id, recipient, &page()) {
             Outcome::Promised(_) => None,
             Outcome::Refused(why) | Outcome::NoBanner(why) | Outcome::Broken(why) => Some(why),
         }
@@ -135,8 +157,13 @@ impl Sender {
         wire.expect_to("MAIL FROM:<scan@corp.example>", "250")?;
         wire.expect_to(&format!("RCPT TO:<{recipient}>"), "250")?;
         wire.expect_to("DATA", "354")?;
-        wire.expect_to("From: <scan@corp.example>\r\nSubject: scan\r\n\r\nPage one.\r\n.", "250")?;
+        wire.expect_to(&format!("From: <scan@corp.example>\r\nSubject: scan\r\n\r\n{}.", page()), "250")?;
         _ = wire.command("QUIT");
         Ok(())
     }
+}
+
+/// More than fits into a packet.
+fn page() -> String {
+    format!("{}\r\n", "scan ".repeat(14)).repeat(42)
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use super::mailbox::Mailbox;
+use super::table::{Failure, Step};
 use crate::servers::tls_server::{Talk as _, TestAuthority, TlsServer};
 
 /// Accepts connections, and sends nothing.
@@ -14,12 +15,8 @@ pub(super) const SILENT: u16 = 9001;
 pub(super) const ERROR: u16 = 9002;
 /// TLS with a certificate that no authority has signed.
 pub(super) const UNTRUSTED_TLS: u16 = 9003;
-/// SMTP with such a certificate.
-pub(super) const UNTRUSTED_SMTP: u16 = 9004;
-/// SMTP with an expired certificate.
-pub(super) const EXPIRED_SMTP: u16 = 9005;
-/// SMTP that refuses each message for good.
-pub(super) const REFUSING_SMTP: u16 = 9006;
+/// The first of the ports at which the mailbox fails in the ways of [`smtp_failures`].
+const FIRST_SMTP: u16 = 9010;
 
 /// They run until the process ends.
 pub(super) struct Impostors {
@@ -28,11 +25,23 @@ pub(super) struct Impostors {
 
 impl Impostors {
     /// `trusted` is a certificate of `authority` for `name`.
-    pub(super) fn start(dir: &Path, name: &str, trusted: &TlsServer, authority: &TestAuthority) -> Self {
+    pub(super) fn start(
+        dir: &Path,
+        name: &str,
+        trusted: &TlsServer,
+        authority: &TestAuthority,
+        mailbox: &Mailbox,
+    ) -> Self {
         let untrusted = TlsServer::named(dir, &["untrusted", name], None);
-        Mailbox::start(UNTRUSTED_SMTP, &untrusted, None);
-        Mailbox::start(EXPIRED_SMTP, &TlsServer::ending_in(-3600, dir, &["expired", name], authority), None);
-        Mailbox::start(REFUSING_SMTP, trusted, Some("550 5.7.26 This mail is unauthenticated"));
+        let expired = TlsServer::ending_in(-3600, dir, &["expired", name], authority);
+        for (port, failure) in smtp_failures() {
+            let tls = match failure {
+                Failure::BadCertificate => &untrusted,
+                Failure::Expired => &expired,
+                _ => trusted,
+            };
+            mailbox.add_port(port, tls, failure);
+        }
 
         let silent = Arc::<Mutex<Vec<TcpStream>>>::default();
         let open = Arc::clone(&silent);
@@ -47,6 +56,17 @@ impl Impostors {
     pub(super) fn hang_up(&self) {
         self.silent.lock().unwrap().clear();
     }
+}
+
+/// The port of the mail server that fails in this way.
+pub(super) fn smtp_port(failure: Failure) -> u16 {
+    smtp_failures().find(|(_, one)| *one == failure).unwrap().0
+}
+
+fn smtp_failures() -> impl Iterator<Item = (u16, Failure)> {
+    use Failure::{BadCertificate, DefersData, DeniesRelay, Error, Expired, HangsAt, Slow};
+    let whole = [BadCertificate, Expired, Error, Slow, DeniesRelay, DefersData];
+    (FIRST_SMTP..).zip(whole.into_iter().chain(Step::ALL.map(HangsAt)))
 }
 
 fn listen(port: u16, serve: impl Fn(TcpStream) + Clone + Send + 'static) {

@@ -1,10 +1,11 @@
-//! Runs cells of the table, and judges each by four rules:
+//! Runs cells of the table, and judges each by five rules:
 //!
 //! 1. If mail is refused or does not arrive, `status --strict`, the console and the pager say so within two minutes, and
 //!    name the route, front or node.
-//! 2. If all mail arrives, no alert says that mail is refused or waits.
+//! 2. If all mail arrives, no alert says that mail is refused or waits. If all nodes fail on a route, no node steps back.
 //! 3. No remedy that destroys or removes something is offered about a node that answers.
 //! 4. After the fault, mail flows and the alert ends without a person, unless the manual names a step.
+//! 5. If a way out works, each accepted message arrives within two minutes, unless it awaits the reply to its data.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,12 +16,14 @@ use serde_json::Value;
 
 use super::faults::Stage;
 use super::table::{Failure, Fault, Part, Reach};
-use super::{MACHINES, Observer, Status};
+use super::{Flow, MACHINES, Observer, Status};
 use crate::site::{Machine, SOON};
 use crate::until;
 
 /// From the first message that fails.
 const TOLD_WITHIN: Duration = Duration::from_secs(120);
+/// From the beginning of a device's session.
+const ARRIVES_WITHIN: Duration = Duration::from_secs(120);
 /// A failover may cost messages of devices that never retry.
 const FAILOVER: Duration = Duration::from_secs(15);
 /// Failed messages after that, from which mail does not flow.
@@ -31,6 +34,8 @@ const RECOVERY_MAX: Duration = Duration::from_secs(150);
 const LOOK_INTERVAL: Duration = Duration::from_secs(4);
 /// Cells that run at a time. A receiver gets ten alerts a minute.
 const AT_ONCE: usize = 8;
+/// The same for cells that leave a way out, and need no alert.
+const AT_ONCE_WITH_WAY: usize = 20;
 /// Parts of the commands that destroy or remove something.
 const DESTRUCTIVE: [&str; 5] = ["posthouse recover", "--replaces", "node remove", "accept-loss", "rm -r"];
 const WITNESSES: [&str; 3] = ["status", "console", "pager"];
@@ -44,6 +49,8 @@ pub struct Finding {
     told: [Option<Instant>; 3],
     /// What `status` has said.
     words: String,
+    /// Of an accepted message, if the fault leaves a way out.
+    longest_wait: Option<Duration>,
     recovery: Option<Duration>,
     /// The broken rules.
     pub mistakes: BTreeSet<String>,
@@ -60,7 +67,10 @@ impl Observer {
     /// Runs these cells, and prints their results.
     pub fn run(&self, cells: &[Fault]) -> Vec<Finding> {
         let (separate, others): (Vec<Fault>, Vec<Fault>) = cells.iter().partition(|fault| fault.0.is_separate());
-        let groups = separate.chunks(AT_ONCE).chain(others.chunks(1));
+        let (on_one, on_all): (Vec<Fault>, Vec<Fault>) = separate.iter().partition(|fault| fault.2 == Reach::One);
+        let (with_way, without): (Vec<Fault>, Vec<Fault>) = on_all.iter().partition(|fault| fault.leaves_a_way());
+        let groups = on_one.chunks(AT_ONCE_WITH_WAY).chain(with_way.chunks(AT_ONCE_WITH_WAY));
+        let groups = groups.chain(without.chunks(AT_ONCE)).chain(others.chunks(1));
         groups.flat_map(|group| self.run_together(group)).inspect(|finding| println!("{finding}")).collect()
     }
 
@@ -129,6 +139,10 @@ impl Observer {
         for trial in trials {
             trial.listen(&said);
             trial.finding.mistakes.extend(destructive_remedies(&status.json));
+            let Fault(part, _, reach) = trial.stage.fault;
+            if part.is_separate() && reach == Reach::All {
+                trial.finding.mistakes.extend(unready(&status).map(|name| format!("rule 2: {name} is not ready")));
+            }
         }
     }
 
@@ -172,6 +186,7 @@ impl<'a> Trial<'a> {
             stopped: None,
             told: [None; 3],
             words: String::new(),
+            longest_wait: None,
             recovery: None,
             mistakes: BTreeSet::new(),
         };
@@ -183,8 +198,18 @@ impl<'a> Trial<'a> {
     }
 
     fn look_at_mail(&mut self, began: Instant) {
-        let stopped = self.stage.flows.iter().filter(|flow| flow.failed_since(began + FAILOVER).len() >= FAILED_MIN);
-        let first = stopped.flat_map(|flow| flow.failed_since(began)).min_by_key(|message| message.sent);
+        if self.stage.fault.leaves_a_way() {
+            let waits = self.stage.flows.iter().map(|flow| flow.longest_wait_since(began));
+            self.finding.longest_wait = waits.chain(self.finding.longest_wait).max();
+        }
+        // Rule 5 judges the messages that are late while a way works.
+        let failed_since = |flow: &Flow, since: Instant| {
+            let mut failed = flow.failed_since(since);
+            failed.retain(|message| message.refusal.is_some() || !self.stage.fault.leaves_a_way());
+            failed
+        };
+        let stopped = self.stage.flows.iter().filter(|flow| failed_since(flow, began + FAILOVER).len() >= FAILED_MIN);
+        let first = stopped.flat_map(|flow| failed_since(flow, began)).min_by_key(|message| message.sent);
         if let Some(first) = first {
             let why = first.refusal.unwrap_or_else(|| "does not arrive".to_owned());
             self.finding.stopped.get_or_insert((first.sent, why));
@@ -205,6 +230,11 @@ impl<'a> Trial<'a> {
     }
 
     fn is_decided(&self, began: Instant) -> bool {
+        let is_late = |flow: &Flow| flow.failed_since(began).iter().any(|message| message.refusal.is_none());
+        let may_be_too_late = self.stage.fault.leaves_a_way() && self.stage.flows.iter().any(is_late);
+        if may_be_too_late && began.elapsed() < ARRIVES_WITHIN + 2 * FAILOVER {
+            return false;
+        }
         match &self.finding.stopped {
             Some((since, _)) => self.finding.told.iter().all(Option::is_some) || since.elapsed() > TOLD_WITHIN,
             None => began.elapsed() > CALM_FOR,
@@ -213,13 +243,15 @@ impl<'a> Trial<'a> {
 
     fn judge(&mut self, began: Instant, alerts: &[Value]) {
         let mut mistakes = Vec::new();
+        if self.finding.longest_wait > Some(ARRIVES_WITHIN) {
+            mistakes.push("rule 5: a message is late".to_owned());
+        }
         if let Some((since, _)) = &self.finding.stopped {
             let is_late = |told: &Option<Instant>| told.is_none_or(|at| at > *since + TOLD_WITHIN + LOOK_INTERVAL);
             let late = WITNESSES.iter().zip(&self.finding.told).filter(|(_, told)| is_late(told));
             mistakes.extend(late.map(|(witness, _)| format!("rule 1: {witness}")));
         } else if self.stage.flows.iter().all(|flow| flow.failed_since(began + FAILOVER).is_empty()) {
-            let is_stuck =
-                |flow: &super::Flow| flow.failed_since(began).iter().any(|message| message.refusal.is_none());
+            let is_stuck = |flow: &Flow| flow.failed_since(began).iter().any(|message| message.refusal.is_none());
             if !self.stage.flows.iter().any(is_stuck) {
                 let wrong = alerts.iter().filter_map(alert_text).filter(|text| self.concerns(text));
                 mistakes.extend(wrong.map(|text| format!("rule 2: {text}")));
@@ -236,6 +268,9 @@ impl<'a> Trial<'a> {
         if !self.stage.fault.0.is_separate() && !status.is_success {
             return Some(format!("status says {}", status.json["warnings"]));
         }
+        if let Some(name) = unready(status).next() {
+            return Some(format!("{name} is not ready"));
+        }
         let alerts = open_alerts.iter().map(|alert| format!("an alert is open: {}", alert["text"]));
         risks(status).into_iter().chain(alerts).find(|text| self.concerns(text))
     }
@@ -250,6 +285,12 @@ fn step_of_manual(Fault(part, failure, _): Fault) -> Option<&'static str> {
         (Part::Password | Part::OauthSecret, _) => Some("posthousectl queue retry --all"),
         _ => None,
     }
+}
+
+/// The members that answer, and ask the fronts for no clients.
+fn unready(status: &Status) -> impl Iterator<Item = &str> {
+    let members = status.json["members"].as_array().into_iter().flatten();
+    members.filter(|member| member["reachable"] == true && member["ready"] != true).map(|member| text(&member["name"]))
 }
 
 fn stops_mail(effect: &Value) -> bool {
@@ -305,14 +346,17 @@ impl Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "CELL {:<32} {:<5}", self.fault, if self.mistakes.is_empty() { "right" } else { "WRONG" })?;
+        write!(f, "CELL {:<40} {:<5}", self.fault, if self.mistakes.is_empty() { "right" } else { "WRONG" })?;
         match &self.stopped {
-            None => write!(f, " mail flows")?,
+            None => write!(f, " mail is accepted")?,
             Some((since, why)) => {
                 let secs = |told: Option<Instant>| told.map(|at| at.saturating_duration_since(*since).as_secs());
                 let told = self.told.map(|told| secs(told).map_or_else(|| "-".to_owned(), |secs| secs.to_string()));
                 write!(f, " mail stops ({why}); told after {} s", told.join("/"))?;
             }
+        }
+        if let Some(wait) = self.longest_wait {
+            write!(f, "; longest wait {} s", wait.as_secs())?;
         }
         if let Some(recovery) = self.recovery {
             write!(f, "; recovered after {} s", recovery.as_secs())?;

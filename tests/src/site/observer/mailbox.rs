@@ -1,13 +1,15 @@
 //! The mail server behind all routes of the observer. It notes each recipient for which a message has arrived.
 
-use std::collections::BTreeSet;
-use std::io::Result;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{ErrorKind, Result};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use super::table::{Failure, Step};
 use crate::servers::tls_server::{Talk, TlsServer};
 
 /// Begins the addresses that do not exist.
@@ -15,40 +17,67 @@ pub const UNKNOWN: &str = "unknown";
 /// Begins the addresses that are deferred at their first attempt.
 pub const GREYLISTED: &str = "grey";
 
+/// The time for each reply of a slow server: too short for any timeout, and too long for a whole message.
+const SLOW_REPLY: Duration = Duration::from_secs(18);
+
 /// Runs until the process ends.
 #[derive(Clone)]
 pub(super) struct Mailbox {
     tls: TlsServer,
-    /// The reply to the end of all mail data.
-    refusal: Option<&'static str>,
+    failure: Option<Failure>,
     notes: Arc<Mutex<Notes>>,
 }
 
 #[derive(Default)]
 struct Notes {
-    arrived: BTreeSet<String>,
+    arrived: BTreeMap<String, Instant>,
+    /// Recipients whose mail data was asked for and not answered.
+    unanswered: BTreeSet<String>,
     greylisted: BTreeSet<String>,
     /// Users whose password has changed.
     refused_users: BTreeSet<String>,
+    restarts: u64,
 }
 
 impl Mailbox {
-    /// Listens at this port of all addresses.
-    pub(super) fn start(port: u16, tls: &TlsServer, refusal: Option<&'static str>) -> Self {
-        let listener = TcpListener::bind(("0.0.0.0", port)).unwrap();
-        let mailbox = Self { tls: tls.clone(), refusal, notes: Arc::default() };
-        let running = mailbox.clone();
-        std::thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
-                let mailbox = running.clone();
-                std::thread::spawn(move || mailbox.serve(stream));
-            }
-        });
+    /// Listens at port 25 of all addresses.
+    pub(super) fn start(tls: &TlsServer) -> Self {
+        let mailbox = Self { tls: tls.clone(), failure: None, notes: Arc::default() };
+        mailbox.clone().listen(25);
         mailbox
     }
 
+    /// Also listens at `port`, and fails there.
+    pub(super) fn add_port(&self, port: u16, tls: &TlsServer, failure: Failure) {
+        Self { tls: tls.clone(), failure: Some(failure), notes: Arc::clone(&self.notes) }.listen(port);
+    }
+
+    fn listen(self, port: u16) {
+        let listener = TcpListener::bind(("0.0.0.0", port)).unwrap();
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let mailbox = self.clone();
+                std::thread::spawn(move || mailbox.serve(stream));
+            }
+        });
+    }
+
     pub(super) fn has(&self, recipient: &str) -> bool {
-        self.notes.lock().unwrap().arrived.contains(recipient)
+        self.arrival(recipient).is_some()
+    }
+
+    pub(super) fn arrival(&self, recipient: &str) -> Option<Instant> {
+        self.notes.lock().unwrap().arrived.get(recipient).copied()
+    }
+
+    /// Whether a node may be waiting for the reply to this message.
+    pub(super) fn owes_reply(&self, recipient: &str) -> bool {
+        self.notes.lock().unwrap().unanswered.contains(recipient)
+    }
+
+    /// Closes the connections that hang or are slow, as the restart of a server does.
+    pub(super) fn hang_up(&self) {
+        self.notes.lock().unwrap().restarts += 1;
     }
 
     pub(super) fn accept_password(&self, user: &str, is_accepted: bool) {
@@ -58,9 +87,29 @@ impl Mailbox {
 
     fn serve(&self, mut stream: TcpStream) -> Result<()> {
         stream.set_nodelay(true)?;
+        self.hesitate(None)?;
         stream.say("220 mail.corp.example ESMTP")?;
         if self.converse(&mut stream, "STARTTLS")? {
+            self.hesitate(Some(Step::Handshake))?;
             self.converse(&mut self.tls.accept(stream), "AUTH PLAIN XOAUTH2")?;
+        }
+        Ok(())
+    }
+
+    /// Waits before a step, if that is how it fails.
+    fn hesitate(&self, step: Option<Step>) -> Result<()> {
+        let pause = match self.failure {
+            Some(Failure::Slow) => SLOW_REPLY,
+            Some(Failure::HangsAt(at)) if step == Some(at) => Duration::MAX,
+            _ => return Ok(()),
+        };
+        let began = Instant::now();
+        let restarts = self.notes.lock().unwrap().restarts;
+        while began.elapsed() < pause {
+            std::thread::sleep(Duration::from_millis(500));
+            if self.notes.lock().unwrap().restarts != restarts {
+                return Err(ErrorKind::ConnectionAborted.into());
+            }
         }
         Ok(())
     }
@@ -72,6 +121,7 @@ impl Mailbox {
         loop {
             let line = stream.line()?;
             let words: Vec<&str> = line.split([' ', '<', '>']).collect();
+            self.hesitate(step_of(words[0]))?;
             match words[..] {
                 ["EHLO", ..] => stream.say(&format!("250-mail.corp.example\r\n250-8BITMIME\r\n250 {extension}"))?,
                 ["STARTTLS"] => return stream.say("220 2.0.0 go ahead").map(|()| true),
@@ -88,16 +138,33 @@ impl Mailbox {
                     recipients.extend(refusal.is_none().then(|| recipient.to_owned()));
                     stream.say(refusal.unwrap_or("250 2.1.5 ok"))?;
                 }
-                ["DATA"] => {
-                    stream.say("354 go ahead")?;
-                    while stream.line()? != "." {}
-                    self.notes.lock().unwrap().arrived.extend(recipients.drain(..));
-                    stream.say(self.refusal.unwrap_or("250 2.0.0 taken"))?;
-                }
+                ["DATA"] => self.take_data(stream, &recipients)?,
                 ["QUIT"] => return stream.say("221 2.0.0 bye").map(|()| false),
                 _ => stream.say("250 2.0.0 ok")?,
             }
         }
+    }
+
+    fn take_data(&self, stream: &mut impl Talk, recipients: &[String]) -> Result<()> {
+        self.notes.lock().unwrap().unanswered.extend(recipients.iter().cloned());
+        stream.say("354 go ahead")?;
+        while stream.line()? != "." {}
+        self.hesitate(Some(Step::EndOfData))?;
+
+        let refusal = match self.failure {
+            Some(Failure::Error) => Some("550 5.7.26 This mail is unauthenticated"),
+            Some(Failure::DefersData) => Some("451 4.3.0 The virus scanner does not answer"),
+            _ => None,
+        };
+        let mut notes = self.notes.lock().unwrap();
+        for recipient in recipients {
+            notes.unanswered.remove(recipient);
+            if refusal.is_none() {
+                notes.arrived.entry(recipient.clone()).or_insert_with(Instant::now);
+            }
+        }
+        drop(notes);
+        stream.say(refusal.unwrap_or("250 2.0.0 taken"))
     }
 
     /// Returns the user of a login with a password. Each token is valid.
@@ -115,6 +182,9 @@ impl Mailbox {
     }
 
     fn refusal_of(&self, recipient: &str) -> Option<&'static str> {
+        if self.failure == Some(Failure::DeniesRelay) {
+            return Some("550 5.7.54 SMTP; Unable to relay recipient in non-accepted domain");
+        }
         if recipient.starts_with(UNKNOWN) {
             return Some("550 5.1.1 User unknown");
         }
@@ -123,5 +193,17 @@ impl Mailbox {
         }
         let is_first_attempt = self.notes.lock().unwrap().greylisted.insert(recipient.to_owned());
         is_first_attempt.then_some("450 4.2.0 Greylisted, try again later")
+    }
+}
+
+fn step_of(verb: &str) -> Option<Step> {
+    match verb {
+        "EHLO" => Some(Step::Ehlo),
+        "STARTTLS" => Some(Step::StartTls),
+        "AUTH" => Some(Step::Auth),
+        "MAIL" => Some(Step::Mail),
+        "RCPT" => Some(Step::Rcpt),
+        "DATA" => Some(Step::Data),
+        _ => None,
     }
 }

@@ -19,7 +19,7 @@ use self::impostors::Impostors;
 pub use self::judge::Finding;
 use self::mailbox::Mailbox;
 pub use self::mailbox::{GREYLISTED, UNKNOWN};
-pub use self::table::{Failure, Fault, Part, Reach, table};
+pub use self::table::{Failure, Fault, Part, Reach, Step, table};
 use super::{MAIL_SERVER, Machine, OFFICE, PRINTER, Site};
 use crate::faults::disk::Disk;
 use crate::servers::alert_receiver::AlertReceiver;
@@ -82,10 +82,10 @@ impl Observer {
         let dir = site.path().to_owned();
         let authority = TestAuthority::new(&dir);
         let hops = TlsServer::named(&dir, &["mail.corp.example", HOPS], Some(&authority));
-        let (mailbox, impostors, pager, directory) = site.lab.at(OFFICE, || {
+        let mailbox = site.lab.at(OFFICE, || Mailbox::start(&hops));
+        let (impostors, pager, directory) = site.lab.at(OFFICE, || {
             (
-                Mailbox::start(25, &hops, None),
-                Impostors::start(&dir, HOPS, &hops, &authority),
+                Impostors::start(&dir, HOPS, &hops, &authority, &mailbox),
                 AlertReceiver::start_at(&format!("{MAIL_SERVER}:8444"), &hops),
                 Slapd::start_at(&dir.join("slapd"), &accounts(), "0.0.0.0", &[HOPS]),
             )

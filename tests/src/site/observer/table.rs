@@ -12,6 +12,8 @@ pub enum Part {
     NodeToNode,
     NameServer,
     SmartHost,
+    /// The first smart host of a route that has a standby.
+    PreferredHost,
     Mx,
     TokenEndpoint,
     HttpProxy,
@@ -31,6 +33,14 @@ pub enum Failure {
     Dropped,
     /// The connection is accepted, and nothing follows.
     Silent,
+    /// It serves until this step, and is silent then.
+    HangsAt(Step),
+    /// Packets above 1,400 bytes vanish.
+    LargePackets,
+    /// It does not relay for the machine's address.
+    DeniesRelay,
+    /// It reads each message, and asks for a retry.
+    DefersData,
     /// An error in its protocol.
     Error,
     BadCertificate,
@@ -39,6 +49,24 @@ pub enum Failure {
     Slow,
     Full,
     ReadOnly,
+}
+
+/// The steps of SMTP after the greeting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    Ehlo,
+    StartTls,
+    Handshake,
+    Auth,
+    Mail,
+    Rcpt,
+    Data,
+    EndOfData,
+}
+
+impl Step {
+    pub(super) const ALL: [Self; 8] =
+        [Self::Ehlo, Self::StartTls, Self::Handshake, Self::Auth, Self::Mail, Self::Rcpt, Self::Data, Self::EndOfData];
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,29 +85,48 @@ pub fn table(parts: &[Part]) -> Vec<Fault> {
     let mut cells = Vec::new();
     for part in parts {
         for failure in part.failures() {
-            cells.extend(part.reaches().iter().map(|reach| Fault(*part, *failure, *reach)));
+            cells.extend(part.reaches().iter().map(|reach| Fault(*part, failure, *reach)));
         }
     }
     cells
 }
 
-impl Part {
-    fn failures(self) -> &'static [Failure] {
-        use Failure::{BadCertificate, Dropped, Error, Expired, Refused, Silent};
+impl Fault {
+    /// Whether accepted mail can still leave: by another smart host, or by another node.
+    pub fn leaves_a_way(self) -> bool {
         match self {
-            Self::Node | Self::Front | Self::Keepalived => &[Failure::Stopped, Failure::Hung],
+            // That is a block, or a series of bad messages.
+            Self(Part::PreferredHost, Failure::Error | Failure::DeniesRelay, Reach::All) => false,
+            Self(part, _, reach) => part == Part::PreferredHost || reach == Reach::One,
+        }
+    }
+}
+
+impl Part {
+    fn failures(self) -> Vec<Failure> {
+        use Failure::{
+            BadCertificate, DefersData, DeniesRelay, Dropped, Error, Expired, HangsAt, LargePackets, Refused, Silent,
+            Slow,
+        };
+        let of_connection = [Refused, Dropped, Silent, Error, LargePackets];
+        let of_smtp = || Step::ALL.map(HangsAt).into_iter().chain([BadCertificate, Slow, DeniesRelay, DefersData]);
+        match self {
+            Self::Node | Self::Front | Self::Keepalived => vec![Failure::Stopped, Failure::Hung],
             // Over UDP, silence is the same as a dropped packet.
-            Self::NameServer => &[Refused, Dropped, Error],
+            Self::NameServer => vec![Refused, Dropped, Error],
             // These show no certificate that is checked against an authority.
-            Self::FrontToNode | Self::HttpProxy => &[Refused, Dropped, Silent, Error],
-            Self::NodeToNode | Self::Mx | Self::TokenEndpoint | Self::Directory => {
-                &[Refused, Dropped, Silent, Error, BadCertificate]
+            Self::FrontToNode | Self::HttpProxy => of_connection.to_vec(),
+            Self::NodeToNode | Self::TokenEndpoint | Self::Directory => {
+                of_connection.into_iter().chain([BadCertificate]).collect()
             }
-            Self::SmartHost => &[Refused, Dropped, Silent, Error, BadCertificate, Expired],
-            Self::Password => &[Failure::Wrong],
-            Self::OauthSecret => &[Failure::Wrong, Expired],
-            Self::OwnCertificate => &[Expired],
-            Self::Disk => &[Failure::Slow, Failure::Full, Failure::ReadOnly],
+            Self::Mx => of_connection.into_iter().chain(of_smtp()).filter(|one| *one != HangsAt(Step::Auth)).collect(),
+            Self::SmartHost | Self::PreferredHost => {
+                of_connection.into_iter().chain(of_smtp()).chain([Expired]).collect()
+            }
+            Self::Password => vec![Failure::Wrong],
+            Self::OauthSecret => vec![Failure::Wrong, Expired],
+            Self::OwnCertificate => vec![Expired],
+            Self::Disk => vec![Slow, Failure::Full, Failure::ReadOnly],
         }
     }
 
@@ -96,6 +143,7 @@ impl Part {
         matches!(
             self,
             Self::SmartHost
+                | Self::PreferredHost
                 | Self::Mx
                 | Self::TokenEndpoint
                 | Self::HttpProxy

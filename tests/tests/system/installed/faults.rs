@@ -8,6 +8,16 @@ use posthouse_tests::site::observer::{Failure, Fault, Observer, Part, Reach, tab
 const UNSEEN: [Fault; 2] =
     [Fault(Part::Node, Failure::Stopped, Reach::All), Fault(Part::Node, Failure::Hung, Reach::All)];
 
+const ROUTE_PARTS: [Part; 7] = [
+    Part::SmartHost,
+    Part::PreferredHost,
+    Part::Mx,
+    Part::TokenEndpoint,
+    Part::HttpProxy,
+    Part::Password,
+    Part::OauthSecret,
+];
+
 #[test]
 #[ignore = "extended: boots machines"]
 fn a_few_faults_are_told() {
@@ -76,8 +86,18 @@ fn faults_of_disks_and_name_servers_are_told() {
 #[ignore = "full: CI has four cells of the table of faults in a_few_faults_are_told"]
 fn faults_of_routes_are_told() {
     let Some(observer) = Observer::start() else { return };
-    let parts = [Part::SmartHost, Part::Mx, Part::TokenEndpoint, Part::HttpProxy, Part::Password, Part::OauthSecret];
-    are_told(&observer, &table(&parts));
+    let mut cells = table(&ROUTE_PARTS);
+    cells.retain(|fault| !fault.leaves_a_way());
+    are_told(&observer, &cells);
+}
+
+#[test]
+#[ignore = "full: CI has four cells of the table of faults in a_few_faults_are_told, and the tests of ways_out"]
+fn mail_takes_a_way_that_works() {
+    let Some(observer) = Observer::start() else { return };
+    let mut cells = table(&ROUTE_PARTS);
+    cells.retain(|fault| fault.leaves_a_way());
+    are_told(&observer, &cells);
 }
 
 /// `POSTHOUSE_CELLS` may have a regular expression for the cells to run, such as `Mx .* All`.
