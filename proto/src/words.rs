@@ -70,6 +70,7 @@ words! {
     /// Whether a process belongs to a cluster.
     LocalState in LocalStatusReply.state {
         Uninitialised = "uninitialised",
+        Starting = "starting",
         Member = "member",
         Refused = "refused",
         Clone = "clone",

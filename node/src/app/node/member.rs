@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_admin::{AdminService, Context, FrontLinkService, FrontReports, JoinService, NewMachineService, console};
@@ -40,8 +40,6 @@ use super::{Node, Running, spool_repair};
 use crate::app::identity_renewal::renew_node;
 use crate::app::{AppError, backup, bootstrap, delivery, renewal, restoring};
 
-/// Pause between attempts to start on a full disk.
-const ROOM_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the spool may still be in use when this machine joins again, and the pause between attempts.
 const LOCKED_MAX: Duration = Duration::from_secs(10);
 const LOCKED_INTERVAL: Duration = Duration::from_millis(100);
@@ -507,20 +505,6 @@ impl Node {
         };
         tracing::info!(kept = report.kept, quarantined = report.quarantined.len(), "spool opened");
         Ok(spool)
-    }
-
-    /// Logs that a store needs disk space and waits. Returns false when the node stops.
-    async fn waits_for_room(&self, why: &(dyn std::fmt::Display + Sync)) -> bool {
-        {
-            let mut facts = self.facts.lock().unwrap_or_else(PoisonError::into_inner);
-            facts.is_member = true;
-            facts.spool_failing = Some("cannot be opened, the disk is full".to_owned());
-        }
-        tracing::error!(%why, "the disk is too full to start: this is tried again until there is room");
-        tokio::select! {
-            () = tokio::time::sleep(ROOM_INTERVAL) => true,
-            () = self.scope.ended() => false,
-        }
     }
 }
 

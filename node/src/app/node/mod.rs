@@ -4,6 +4,7 @@ mod alone;
 mod announce;
 mod clone;
 mod formation;
+mod full_disk;
 mod gone_back;
 mod local_facts;
 mod member;
@@ -76,6 +77,8 @@ pub(super) struct Node {
     waiting: Mutex<Option<Scope>>,
     /// Why this machine is a member and runs none: its Raft data are lost, or it is a clone.
     refused: OnceLock<Refused>,
+    /// How much space the start has last lacked.
+    missing_mib: Mutex<Option<u64>>,
     /// Set by [`Lifecycle::drain_here`].
     is_drained_here: AtomicBool,
     /// Set by [`Lifecycle::leave`], which also ends `scope`.
@@ -189,6 +192,7 @@ async fn run_once(
         lifecycle: tokio::sync::Mutex::new(()),
         running: OnceLock::new(),
         refused: OnceLock::new(),
+        missing_mib: Mutex::default(),
         is_drained_here: AtomicBool::new(false),
         is_leaving: AtomicBool::new(false),
         facts: Arc::default(),
@@ -423,6 +427,7 @@ impl Lifecycle for Node {
             ),
             (Some(_), _) => (LocalState::Member, "posthousectl cluster status".to_owned(), ""),
             (None, Some(refused)) => (refused.state, refused.next_step.clone(), refused.reason.as_str()),
+            (None, None) if let Some(step) = self.step_for_room() => (LocalState::Starting, step, "the disk is full"),
             (None, None) if self.lifecycle.try_lock().is_ok() && Identity::exists(&self.config.node.data_dir) => (
                 LocalState::Uninitialised,
                 "sudo systemctl restart posthouse-node".to_owned(),

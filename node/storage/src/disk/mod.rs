@@ -16,6 +16,8 @@ use posthouse_runtime::system::statvfs;
 /// Below this much free space, files are not preallocated. RocksDB reserves 64 MiB for each log, which would leave
 /// nothing for other files.
 const PREALLOCATION_FREE_MIN: u64 = 512 << 20;
+/// What databases write when they open, besides the content of their logs.
+const OPENING_BYTES: u64 = 32 << 20;
 
 /// Whether an error text reports a full disk. It is the text of ENOSPC, for which RocksDB has no error kind of its own.
 pub fn is_no_space_error(text: &str) -> bool {
@@ -35,6 +37,13 @@ pub fn free_bytes(dir: &Path) -> u64 {
         let has_inodes = disk.f_files == 0 || disk.f_favail > 0;
         if has_inodes { disk.f_bavail.saturating_mul(disk.f_frsize) } else { 0 }
     })
+}
+
+/// The free bytes with which the databases in `dirs` can open. Each writes the content of its logs to tables first.
+pub fn bytes_to_open(dirs: &[&Path]) -> u64 {
+    let files = dirs.iter().filter_map(|dir| std::fs::read_dir(dir).ok()).flatten().flatten();
+    let logs = files.filter(|file| file.path().extension().is_some_and(|end| end == "log"));
+    logs.filter_map(|log| log.metadata().ok()).map(|log| log.len()).fold(OPENING_BYTES, u64::saturating_add)
 }
 
 /// Gives a file, or a directory with everything in it, to a user.

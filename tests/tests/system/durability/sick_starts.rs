@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use posthouse_tests::faults::on_disk::{NODE, OnDisk};
@@ -38,6 +38,12 @@ fn until_unready(cluster: &TestCluster, word: &str) {
     });
 }
 
+/// Fills the remaining space block by block.
+fn fill_the_rest(filler: &Path) {
+    let mut file = std::fs::File::options().append(true).open(filler).unwrap();
+    while file.write_all(&[0; 4096]).is_ok() {}
+}
+
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn a_node_starts_on_a_full_disk() {
@@ -48,13 +54,14 @@ fn a_node_starts_on_a_full_disk() {
     let book = Book::default();
     hop.greets(false);
     load(&cluster, &book, "waits", 20_000).send(100).unwrap();
-    cluster.kill_node(NODE);
+    // As a log does, the other program also takes the space that the running node gives up.
     let filler = disk.fill();
-    // Fill the remaining space block by block.
-    let mut file = std::fs::File::options().append(true).open(&filler).unwrap();
-    while file.write_all(&[0; 4096]).is_ok() {}
-    // Close the file, because the kernel may keep space reserved for an open one.
-    drop(file);
+    fill_the_rest(&filler);
+    until(SOON, "the node gives up reserved space", || {
+        cluster.procs[NODE].as_ref().unwrap().log_text().contains("reserved space is given").then_some(())
+    });
+    cluster.kill_node(NODE);
+    fill_the_rest(&filler);
     let found = rustix::fs::statvfs(disk.path()).unwrap();
     assert!(found.f_bavail < 8, "{} blocks are free", found.f_bavail);
 
@@ -75,6 +82,32 @@ fn a_node_starts_on_a_full_disk() {
     book.settle(&hop, QUIET).demand_whole();
     // The reserved space that made the start possible is restored for the next time.
     until(SOON, "space is reserved again", || disk.path().join("ballast").exists().then_some(()));
+}
+
+#[test]
+#[ignore = "extended: a quick test covers its subject"]
+fn a_start_without_room_says_how_much_to_free() {
+    needs!(Ability::Disks);
+    let OnDisk { mut cluster, hop, disk } = OnDisk::start(512, "");
+    cluster.make_no_copies();
+    let book = Book::default();
+    hop.greets(false);
+    load(&cluster, &book, "waits", 20_000).send(20).unwrap();
+    cluster.kill_node(NODE);
+    std::fs::remove_file(disk.path().join("ballast")).unwrap();
+    let filler = disk.fill();
+    fill_the_rest(&filler);
+
+    cluster.restart_node(NODE);
+    let status = cluster.own_ctl(NODE).until_it_says("status", "the disk is full");
+    assert!(status.contains("starting") && !status.contains("restart"), "{status}");
+
+    let advised = status.split_once("free ").and_then(|(_, rest)| rest.split_once(" MiB")).unwrap().0;
+    let file = std::fs::File::options().write(true).open(&filler).unwrap();
+    file.set_len(file.metadata().unwrap().len() - (advised.parse::<u64>().unwrap() << 20)).unwrap();
+    hop.greets(true);
+    until_unready(&cluster, "disk_space 100% is high");
+    book.settle(&hop, QUIET).demand_whole();
 }
 
 #[test]
