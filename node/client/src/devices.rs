@@ -26,6 +26,7 @@ pub fn refusal_in_words(refusal: &Refusal) -> String {
     match kind.as_str() {
         "login" => format!("Login failed for {user}"),
         "tls" => format!("Encryption failed: {cause}"),
+        "command" if reply.is_empty() => format!("Unfinished: {cause}"),
         _ if is("550 5.7.54") => "May not send to outside addresses".to_owned(),
         _ if is("530 5.7.57") => "May not send without a login".to_owned(),
         _ if is("550 5.7.60") => "May not use this sender address".to_owned(),

@@ -1,7 +1,10 @@
-//! Can a device hand in mail? The evidence is the fronts' own checks, and the replies that nodes have given.
+//! Can a device hand in mail? The evidence is the fronts' own checks, the replies that nodes have given, and the
+//! transfers that never end.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use posthouse_client::words::span;
 use posthouse_policy::advice::{Severity, Warning, WarningKind, command};
 use posthouse_proto::v1;
 use posthouse_proto::words::NodeState;
@@ -18,6 +21,7 @@ const GOES_ON_SECS: u64 = 60;
 pub(super) fn risks(survey: &Survey<'_>, causes: &[Warning]) -> Vec<Warning> {
     let has_cause = |kinds: &[WarningKind]| causes.iter().any(|cause| kinds.contains(&cause.kind));
     let mut risks = refusing(survey, causes);
+    risks.extend(unfinished(survey));
     if !has_cause(&[WarningKind::NoNode, WarningKind::FrontClock]) {
         risks.extend(unserved(survey));
     }
@@ -96,6 +100,41 @@ fn refusing(survey: &Survey<'_>, causes: &[Warning]) -> Vec<Warning> {
         Some(risk.about(noun, name).lasted(longest.first_secs_ago - longest.last_secs_ago).remedy("", remedy))
     };
     places.into_iter().filter_map(risk).collect()
+}
+
+/// The fronts through which the transfers of devices keep stopping.
+fn unfinished(survey: &Survey<'_>) -> Vec<Warning> {
+    let mut fronts = BTreeMap::<&str, Vec<(&str, &v1::Refusing)>>::new();
+    for (member, answer) in survey.answered() {
+        let all = answer.mail.iter().flat_map(|mail| &mail.flow).flat_map(|flow| &flow.unfinished);
+        for one in all.filter(|one| goes_on(one)) {
+            fronts.entry(&one.name).or_default().push((&member.name, one));
+        }
+    }
+    fronts.iter().filter_map(|(front, nodes)| unfinished_through(survey, front, nodes)).collect()
+}
+
+/// A mail risk, or a warning if one node has it and another node serves. `front` is empty for direct clients.
+fn unfinished_through(survey: &Survey<'_>, front: &str, nodes: &[(&str, &v1::Refusing)]) -> Option<Warning> {
+    let names: Vec<&str> = nodes.iter().map(|(node, _)| *node).collect();
+    let (node, newest) = nodes.iter().min_by_key(|(_, one)| one.last_secs_ago)?;
+    let since_secs = nodes.iter().map(|(_, one)| one.first_secs_ago).max()?;
+    let transfers = nodes.iter().fold(0, |sum: u64, (_, one)| sum.saturating_add(one.refusals));
+    let way = if front.is_empty() { String::new() } else { format!(" through front {front}") };
+    let summary = format!("messages{way} do not reach {}", listed(&names));
+    let since = span(Duration::from_secs(since_secs));
+    let cause = format!("{transfers} transfers of several devices have stopped in the last {since}: {}", newest.cause);
+
+    let other_serves = survey.answered().any(|(member, _)| member.ready && member.name != *node);
+    let found = if names.len() == 1 && other_serves {
+        Warning::new(WarningKind::UnfinishedOnNode, summary).because(cause).about("node", node)
+    } else if front.is_empty() {
+        mail_risk(WarningKind::Unfinished, summary, cause)
+    } else {
+        mail_risk(WarningKind::Unfinished, summary, cause).about("front", front)
+    };
+    let found = found.lasted(since_secs).remedy("to see the devices", command!("posthousectl session refused"));
+    Some(found.step("check the firewalls and the MTU on their way: a link may lose large packets"))
 }
 
 fn goes_on(one: &v1::Refusing) -> bool {

@@ -175,6 +175,34 @@ fn refusals_must_go_on() {
     }
 }
 
+#[test]
+fn transfers_that_never_end_are_a_risk_unless_one_of_several_nodes_has_them() {
+    // For each node, when its first transfer stopped; 0: none did.
+    let judged = |since: &[u64]| {
+        let member_with = |&first_secs_ago| {
+            let (name, cause) = ("f1".to_owned(), "nothing more arrived".to_owned());
+            let one = v1::Refusing { name, cause, refusals: 4, first_secs_ago, ..Default::default() };
+            let mut facts = member(Vec::new());
+            facts.flow.as_mut().unwrap().unfinished.extend((first_secs_ago > 0).then_some(one));
+            Some(v1::MemberStatusReply { mail: Some(facts), ..Default::default() })
+        };
+        let answers: Vec<_> = since.iter().map(member_with).collect();
+        let ready = |number| v1::Member { name: format!("n{number}"), ready: true, ..Default::default() };
+        let members = (1..=since.len()).map(ready).collect();
+        let status = v1::ClusterStatusReply { members, healthy: true, ..Default::default() };
+        judge(&Survey { state: &ClusterState::default(), status: &status, answers: &answers }, Vec::new(), NOW_MS)
+    };
+    let keys = |since: &[u64]| judged(since).found.iter().map(Warning::key).collect::<String>();
+    assert_eq!(keys(&[5, 5, 5]), "", "a front has died with its open transfers");
+    assert_eq!(keys(&[0, 30, 0]), "node:unfinished:node/n2");
+    assert_eq!(keys(&[30]), "refusing:f1");
+    assert_eq!(
+        judged(&[30, 0, 70]).found[0].text(),
+        "messages through front f1 do not reach n1 and n3: 8 transfers of several devices have stopped in the last \
+         1m 10s: nothing more arrived"
+    );
+}
+
 /// A front with one node: that is up, not ready, or down. A capital letter has the virtual IP.
 fn front(letter: char) -> v1::Front {
     let is_down = letter.eq_ignore_ascii_case(&'d');

@@ -1,13 +1,16 @@
-//! Whether clients can hand in mail: the temporary refusals for a reason of ours, since the last success at the same
-//! place. Limits and rights that an administrator has set are no such reason.
+//! Whether clients can hand in mail: the temporary refusals for a reason of ours, and the transfers that never end,
+//! since the last success at the same place. Limits and rights that an administrator has set are no such reason.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use posthouse_proto::v1;
 use tokio::time::Instant;
+
+use super::unfinished::{Stop, Unfinished};
 
 /// Refusals that are further apart begin a new count.
 const REMEMBERED_FOR: Duration = Duration::from_secs(3600);
@@ -32,6 +35,9 @@ struct Counts {
     has_refusals: AtomicBool,
     /// By noun and name.
     refusals: Mutex<BTreeMap<(&'static str, String), Refusals>>,
+    /// Spares an ordinary message the lock.
+    has_unfinished: AtomicBool,
+    unfinished: Mutex<Unfinished>,
 }
 
 #[derive(Debug)]
@@ -67,10 +73,23 @@ impl Intake {
         self.0.has_refusals.store(true, Ordering::Relaxed);
     }
 
+    /// A transfer of a device that may send has stopped. `front` is empty without a front.
+    pub(super) fn stopped(&self, front: &str, device: IpAddr, stop: Stop) {
+        self.with_unfinished(|all| all.add(front, device, stop, Instant::now()));
+    }
+
+    /// A message of so many bytes has arrived whole.
+    pub(super) fn arrived(&self, front: &str, bytes: u64) {
+        if self.0.has_unfinished.load(Ordering::Relaxed) {
+            self.with_unfinished(|all| all.passed(front, bytes));
+        }
+    }
+
     /// Adds the counts to the facts for `status`.
     pub fn tell(&self, facts: &mut v1::MailFacts) {
         let flow = facts.flow.get_or_insert_default();
         flow.accepted_ms = self.0.accepted_ms.load(Ordering::Relaxed);
+        flow.unfinished = self.with_unfinished(|all| all.list(Instant::now()));
         let all = self.refusals();
         let refusing = all.iter().map(|((noun, name), refusals)| v1::Refusing {
             noun: (*noun).to_owned(),
@@ -81,6 +100,13 @@ impl Intake {
             cause: refusals.cause.clone(),
         });
         flow.refusing = refusing.collect();
+    }
+
+    fn with_unfinished<T>(&self, change: impl FnOnce(&mut Unfinished) -> T) -> T {
+        let mut all = self.0.unfinished.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut all);
+        self.0.has_unfinished.store(!all.is_empty(), Ordering::Relaxed);
+        result
     }
 
     fn refusals(&self) -> MutexGuard<'_, BTreeMap<(&'static str, String), Refusals>> {

@@ -16,6 +16,7 @@ mod opening;
 mod policy;
 mod prefixed;
 mod recorder;
+mod unfinished;
 mod xclient;
 
 use std::collections::BTreeMap;
@@ -104,7 +105,7 @@ pub struct InboundOptions {
     pub protocol_log: ProtocolLog,
     /// Keeps why clients were refused.
     pub refusals: Refusals,
-    /// Counts the refusals for a reason of ours.
+    /// Counts the refusals for a reason of ours, and the transfers that never end.
     pub intake: Intake,
     /// The record of each client address.
     pub devices: Devices,

@@ -88,6 +88,7 @@ kinds! {
     NoFrontReports = Refused "no_front" "silent";
     FrontWithoutNode = Refused "no_node" "front";
     Refusing = Refused "refusing" "";
+    Unfinished = Refused "refusing" "unfinished";
     FrontClock = Refused "front_clock" "";
     QuorumRequired = Refused "quorum_required" "";
     CopyRequired = Refused "copy_required" "";
@@ -135,6 +136,7 @@ kinds! {
     NameNotFound = Warning "node" "name_not_found";
     SlowDisk = Warning "node" "slow_disk";
     SlowLink = Warning "node" "slow_link";
+    UnfinishedOnNode = Warning "node" "unfinished";
     ShortRaftTimes = Warning "node" "short_raft_times";
     AddressHeldTwice = Warning "front" "held_twice";
     Clock = Warning "clock" "";

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::table::{Failure, Fault, Part, Reach, Step};
-use super::{Flow, MACHINES, Observer, impostors};
+use super::{Flow, MACHINES, Observer, Sender, impostors};
 use crate::faults::netns::run;
 use crate::servers::directory::PASSWORD;
 use crate::servers::http_proxy::HttpProxy;
@@ -75,7 +75,9 @@ impl Observer {
             }
             _ => {
                 self.add_route(number, "--mx");
-                senders.extend([Self::printer("m#@corp.example"), self.with_login("scanner", PASSWORD)]);
+                // The faults of a single device raise no alarm.
+                let second = Sender { source: "10.20.31.8".to_owned(), ..Self::printer("m#@corp.example") };
+                senders.extend([second, self.with_login("scanner", PASSWORD)]);
             }
         }
         stage.flows = senders.into_iter().map(|sender| self.send(sender)).collect();

@@ -22,3 +22,4 @@ mod scripts;
 mod silent_connections;
 mod smuggling;
 mod tls;
+mod unfinished;

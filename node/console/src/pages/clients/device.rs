@@ -234,6 +234,9 @@ async fn past_refusal(visit: &Visit, refusal: &Refusal) -> (Tone, String, String
         _ if refusal.kind() == RefusalKind::Tls => {
             "Set the device to TLS 1.2 or newer, and let it trust the certificate.".to_owned()
         }
+        _ if refusal.kind() == RefusalKind::Command && refusal.reply.is_empty() => {
+            "Check its cable, and whether a firewall or a tunnel on the way loses large packets.".to_owned()
+        }
         _ => sentence(&refusal.cause),
     };
     (Tone::Bad, sentence(&refusal_in_words(refusal)), format!("{why} Allowing its address would not help."))
@@ -277,6 +280,7 @@ fn step_of(refusal: &Refusal) -> usize {
     match refusal.kind() {
         RefusalKind::Connection | RefusalKind::Tls => 0,
         _ if !refusal.recipient.is_empty() => 2,
+        _ if refusal.reply.is_empty() => 3,
         _ if refusal.reply.starts_with("55") && !refusal.sender.is_empty() => 3,
         _ => 1,
     }

@@ -75,6 +75,7 @@ impl Driver<'_> {
             shadow,
             counted,
             pass: None,
+            has_stopped: false,
         });
         Ok(())
     }
@@ -181,8 +182,9 @@ impl Driver<'_> {
         let (Some(message), Some(opened)) = (self.message.take(), &self.opened) else {
             return reply::insufficient_system_resources();
         };
-        let Message { append, envelope, message_id, subject, header_sender, shadow, counted, pass } = message;
+        let Message { append, envelope, message_id, subject, header_sender, shadow, counted, pass, .. } = message;
         drop(pass);
+        self.shared.options.intake.arrived(self.front.as_deref().unwrap_or_default(), size);
         let (quotas, quota) = (&self.shared.options.quotas, self.quota.take());
         let (id, recipients) = (append.id(), envelope.recipients.len());
         let is_rewritten = envelope.reverse_path != self.reverse_path;

@@ -11,6 +11,7 @@ mod message;
 mod recipients;
 mod records;
 mod shared_address;
+mod stops;
 mod submissions;
 mod tls;
 
@@ -41,6 +42,7 @@ use super::header::{self, PeerInfo};
 use super::opening::{Opened, connector_tls, facts, server_tls, session_config, transcript};
 use super::policy::SessionAuth;
 use super::prefixed::Prefixed;
+use super::unfinished::Stop;
 use crate::counts::OpenCount;
 use crate::directory::AccountLogin;
 use crate::records::protocol_log::Transcript;
@@ -243,6 +245,8 @@ struct Message {
     counted: usize,
     /// Lets the rest of a large message arrive without turns.
     pass: Option<Pass>,
+    /// It went silent once, and has been counted.
+    has_stopped: bool,
 }
 
 /// Why the loop on one stream ended.
@@ -300,6 +304,7 @@ impl Driver<'_> {
         let mut replies = Vec::with_capacity(REPLIES_KEPT);
         let mut shutdown_handled = false;
         let mut reads = 0;
+        let mut has_left_in_data = false;
         // Created once, because registering these waits anew in each turn is expensive.
         let ended = self.ended.clone();
         let (ended, killed) = (pin!(ended.ended().fuse()), pin!(killed(self.entry.as_ref()).fuse()));
@@ -330,6 +335,9 @@ impl Driver<'_> {
                     Action::Close { reason } => {
                         self.list_state(session);
                         self.closed(reason, session.messages());
+                        if has_left_in_data && reason == CloseReason::Disconnected {
+                            self.note_stop(session, Stop::BrokenInData);
+                        }
                         if session.is_silent_in_tls() && matches!(reason, CloseReason::Quit | CloseReason::Disconnected)
                         {
                             self.handshake_failed(&[], &LEFT_AFTER_HANDSHAKE.into(), false);
@@ -374,14 +382,18 @@ impl Driver<'_> {
                 }
                 continue;
             }
-            if let Some(deadline) = deadline {
+            let silent_at = self.silent_at(deadline);
+            if let Some(deadline) = silent_at.or(deadline) {
                 timer.as_mut().reset(Instant::from_std(deadline));
             }
             let read_bytes = if session.data_received() < READ_BYTES as u64 { READ_BYTES } else { LARGE_READ_BYTES };
             tokio::select! {
                 biased;
                 read = stream.read_buf(session.room(read_bytes)), if session.wants_input() => match read {
-                    Ok(0) | Err(_) => session.handle_disconnect(now()),
+                    Ok(0) | Err(_) => {
+                        has_left_in_data = self.is_receiving();
+                        session.handle_disconnect(now());
+                    }
                     Ok(count) => {
                         self.work += copy_cost(count);
                         if let Some(peer) = self.watch_for_header.take()
@@ -397,7 +409,10 @@ impl Driver<'_> {
                         reads += 1;
                     }
                 },
-                () = &mut timer, if deadline.is_some() => session.handle_timeout(now()),
+                () = &mut timer, if deadline.is_some() => match silent_at {
+                    Some(_) => self.note_stop(session, Stop::SilentInData),
+                    None => session.handle_timeout(now()),
+                },
                 () = &mut ended, if !shutdown_handled => {
                     shutdown_handled = true;
                     session.handle_shutdown(now());

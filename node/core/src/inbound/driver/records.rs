@@ -10,6 +10,7 @@ use super::Driver;
 use crate::inbound::intake::Gate;
 use crate::inbound::metrics_names::{count_limit, count_refusals, refused_lines};
 use crate::inbound::opening::{introduce, logging_level};
+use crate::inbound::unfinished::Stop;
 use crate::records::refusals::{Refusal, RefusalKind};
 
 /// What the client did before a refusal, and the cause that its reply does not have.
@@ -115,6 +116,9 @@ impl Driver<'_> {
 
     /// Explains the timeout that follows.
     pub(super) fn stalled(&mut self, at: Stalled) {
+        if at == Stalled::Data && self.is_receiving() {
+            self.count_stop(Stop::SilentInData);
+        }
         let cause = match at {
             Stalled::Transaction => "the client sent nothing more after MAIL FROM",
             Stalled::Data => "the client sent nothing more in the middle of a message",

@@ -17,6 +17,7 @@ use crate::inbound::header;
 use crate::inbound::metrics_names::HANDSHAKES;
 use crate::inbound::prefixed::Prefixed;
 use crate::inbound::recorder::{Heard, Recorder};
+use crate::inbound::unfinished::Stop;
 use crate::tls::{HandshakeFacts, HandshakeFailure, describe_failure, server_end_point, with_handshake_facts};
 
 /// How long a TLS handshake may take.
@@ -104,6 +105,10 @@ impl Driver<'_> {
             Ok((Err(error), facts)) => (HandshakeFailure::Error(error), facts.server_key_type()),
             Err(_) => (HandshakeFailure::TimedOut, None),
         };
+        // On a port with implicit TLS, a client that is set up wrongly is silent too.
+        if matches!(failed, HandshakeFailure::TimedOut) && !implicit_tls {
+            self.count_stop(Stop::SilentInHandshake);
+        }
         let heard = heard.take();
         let failed = describe_failure(&failed, &heard, implicit_tls, server_key);
         if self.is_check {
