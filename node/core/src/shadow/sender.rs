@@ -2,7 +2,7 @@
 //! It reconciles both nodes after a new connection, when messages were accepted with one copy, and once a day.
 
 use std::pin::pin;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::tick::{TICK, tick, tick_or_change};
 use posthouse_runtime::wake::when_woken;
 use posthouse_storage::spool::{CopyLink, CopyOwner};
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,8 +27,13 @@ use crate::member_calls::MemberChannel;
 const CONNECT_MAX: Duration = Duration::from_secs(4);
 /// Pause between two connections.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Pause before a node is tried again that had no room.
+/// Pause before a node is tried again that had no room, or that large frames do not reach. It is long enough for
+/// the node to count as silent.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+/// A larger frame does not fit into one packet.
+const PACKET_BYTES: usize = 1500;
+/// Connections in a row that must lose a large frame. A restart of the other node ends only one.
+const LOSSES_MIN: u64 = 2;
 /// Frames that may wait in the connection.
 const FRAMES_AHEAD: usize = 4;
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -56,17 +62,60 @@ enum Ended {
     Refused,
 }
 
+/// Notices a link that loses large packets: each connection opens, and ends with its first large frame. A slow link
+/// confirms some of them.
+#[derive(Default)]
+struct LargeFrames {
+    /// The number of a large frame that is not confirmed; 0: none.
+    awaited: AtomicU64,
+    /// Connections to `node` that have ended with such a frame, since one was confirmed.
+    losses: AtomicU64,
+    node: u64,
+}
+
+impl LargeFrames {
+    fn note_sent(&self, frame: &pb::ShadowFrame) {
+        if self.awaited.load(Ordering::Relaxed) == 0 && frame.encoded_len() > PACKET_BYTES {
+            self.awaited.store(frame.number, Ordering::Relaxed);
+        }
+    }
+
+    fn note_stored(&self, up_to: u64) {
+        if (1..=up_to).contains(&self.awaited.load(Ordering::Relaxed)) {
+            self.awaited.store(0, Ordering::Relaxed);
+            self.losses.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// A connection to `node` has ended. Returns whether large frames do not reach it.
+    fn note_end(&mut self, node: u64) -> bool {
+        let is_lost = std::mem::take(self.awaited.get_mut()) != 0;
+        let losses = self.losses.get_mut();
+        if std::mem::replace(&mut self.node, node) != node {
+            *losses = 0;
+        }
+        *losses += u64::from(is_lost);
+        is_lost && *losses >= LOSSES_MIN
+    }
+}
+
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut views = shared.deps.raft.view();
+    let mut large = LargeFrames::default();
     loop {
         shared.link.large_clients.lock().unwrap_or_else(PoisonError::into_inner).clear();
         if let Some(target) = shared.target() {
-            let ended = copy_to(&shared, &target).await;
+            let ended = copy_to(&shared, &target, &large).await;
             shared.link.is_connected.store(false, Ordering::Relaxed);
             shared.link.changes.fetch_add(1, Ordering::SeqCst);
-            if matches!(ended, Ended::Refused) {
+            let (is_refused, is_lossy) = (matches!(ended, Ended::Refused), large.note_end(target.id));
+            if is_refused {
                 tracing::warn!(node = target.name, "the node that has this node's copies has no room for more");
                 shared.link.refuses.store(true, Ordering::Relaxed);
+            } else if is_lossy {
+                tracing::warn!(node = target.name, "copies do not reach this node: the link may lose large packets");
+            }
+            if is_refused || is_lossy {
                 shared.avoid(target.id);
                 // Another node may get the copies meanwhile.
                 let _ = tokio::time::timeout(REFUSED_PAUSE, until_replaced(&shared, &target)).await;
@@ -110,7 +159,7 @@ async fn connect(
 }
 
 /// Copies to `target` until the connection breaks or another node is the shadow.
-async fn copy_to(shared: &Arc<Shared>, target: &Target) -> Ended {
+async fn copy_to(shared: &Arc<Shared>, target: &Target, large: &LargeFrames) -> Ended {
     let Some(mut peer) = shared.peer(target.id) else { return Ended::Broken };
     let first = pb::ShadowFrame { primary: shared.node_id(), epoch: target.epoch, ..Default::default() };
     let connected = tokio::time::timeout(CONNECT_MAX, connect(&mut peer.client, first)).await;
@@ -126,7 +175,7 @@ async fn copy_to(shared: &Arc<Shared>, target: &Target) -> Ended {
     shared.avoided.lock().unwrap_or_else(PoisonError::into_inner).remove(&target.id);
     tracing::info!(node = target.name, "messages are copied to another node");
     let ended = tokio::select! {
-        ended = exchange(shared, target, &link, frames, replies) => ended,
+        ended = exchange(shared, target, &link, large, frames, replies) => ended,
         Err(error) = when_woken(Box::pin(keep_reconciled(shared, target, &link, peer))) => {
             tracing::warn!(node = target.name, %error, "the copies of this node's messages could not be compared");
             Ended::Broken
@@ -177,12 +226,14 @@ async fn exchange(
     shared: &Shared,
     target: &Target,
     link: &CopyLink,
+    large: &LargeFrames,
     frames: mpsc::Sender<pb::ShadowFrame>,
     mut replies: Streaming<pb::ShadowFrameReply>,
 ) -> Ended {
     let send = async {
         while let Some(frame) = link.next().await {
             let frame = wire::frame(shared.node_id(), target.epoch, frame);
+            large.note_sent(&frame);
             if frames.send(frame).await.is_err() {
                 return;
             }
@@ -198,6 +249,7 @@ async fn exchange(
                 continue;
             }
             shared.link.answered_ms.store(uptime_ms(), Ordering::Relaxed);
+            large.note_stored(reply.stored_up_to);
             link.confirm(reply.stored_up_to);
         }
         Ended::Broken
@@ -214,5 +266,34 @@ async fn until_replaced(shared: &Shared, target: &Target) {
     let mut views = shared.deps.raft.view();
     while shared.target().as_ref() == Some(target) {
         tick_or_change(TICK, &mut views).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The verdict after each connection. `L` and `s` are a large and a small frame, and `+` confirms what was sent.
+    fn verdicts(connections: &[(u64, &str)]) -> Vec<bool> {
+        let mut large = LargeFrames::default();
+        let verdict = |&(node, steps): &(u64, &str)| {
+            for (number, step) in (1..).zip(steps.chars()) {
+                let chunks = vec![pb::CopiedChunk { bytes: vec![0; 3000].into(), ..Default::default() }];
+                match step {
+                    'L' => large.note_sent(&pb::ShadowFrame { number, chunks, ..Default::default() }),
+                    's' => large.note_sent(&pb::ShadowFrame { number, ..Default::default() }),
+                    _ => large.note_stored(number),
+                }
+            }
+            large.note_end(node)
+        };
+        connections.iter().map(verdict).collect()
+    }
+
+    #[test]
+    fn only_a_link_that_confirms_no_large_frame_is_given_up() {
+        assert_eq!(verdicts(&[(2, "L+L"), (2, "s+L"), (2, "")]), [false, true, false]);
+        assert_eq!(verdicts(&[(2, "L+L"), (2, "L+L"), (2, "L+L")]), [false; 3], "a slow link");
+        assert_eq!(verdicts(&[(2, "s"), (2, "s"), (2, "L"), (3, "L")]), [false; 4]);
     }
 }

@@ -7,6 +7,7 @@ mod fail_points;
 mod failed_disks;
 mod full_disks;
 mod kill_ledger;
+mod large_packets;
 mod last_copies;
 mod power_cut;
 mod restored_machines;
