@@ -31,7 +31,8 @@ pub(crate) fn listed(names: &[&str]) -> String {
 }
 
 /// Why no other node has all messages of this one, and the command that helps with its condition.
-pub(crate) fn single_words(cause: SingleCause, shadow: &str) -> (String, String, CommandLine) {
+/// `is_running`: the shadow answers the node that asks.
+pub(crate) fn single_words(cause: SingleCause, shadow: &str, is_running: bool) -> (String, String, CommandLine) {
     let anywhere = String::new();
     match cause {
         SingleCause::NoQuorum => {
@@ -47,6 +48,11 @@ pub(crate) fn single_words(cause: SingleCause, shadow: &str) -> (String, String,
         SingleCause::CatchingUp => {
             (format!("{shadow} is still getting the second copies"), anywhere, command!("posthousectl status -w"))
         }
+        SingleCause::NoAnswer | SingleCause::Other if is_running => (
+            format!("{shadow} runs, and the connection for the second copies is not open"),
+            format!("if that lasts, check the network, its MTU, and the disk of {shadow}"),
+            command!("posthousectl node show", shadow),
+        ),
         SingleCause::NoAnswer | SingleCause::Other => {
             (format!("{shadow} does not answer"), format!("on {shadow}"), start_node())
         }
@@ -63,4 +69,9 @@ pub(crate) fn dane_is_off(nodes: &str, servers: &str) -> Warning {
     Warning::new(WarningKind::NoDnssec, format!("DANE is off on {nodes}"))
         .because(cause)
         .remedy("to do without DANE", command!("posthousectl settings set dane=off"))
+}
+
+/// Adds the cure for a next hop that refuses the name in `EHLO`.
+pub(crate) fn with_other_ehlo_name(warning: Warning, route: &str) -> Warning {
+    warning.remedy("with a full host name in your domain", command!("posthousectl route set", route, "--fqdn NAME"))
 }

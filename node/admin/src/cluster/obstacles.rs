@@ -157,19 +157,15 @@ impl<'a> Findings<'a> {
         let (state, own) = (self.inquiry.state, self.inquiry.answers.get(&id).copied().unwrap_or_default());
         let (name, shadow) = (state.node_name(id), state.shadow_assignment(id).and_then(|found| found.shadow));
         let shadow_name = shadow.map(|id| state.node_name(id)).unwrap_or_default();
-        let words = |cause| single_words(cause, &shadow_name);
-        let (why, condition, command) = match shadow.map(|shadow| self.inquiry.answers.contains_key(&shadow)) {
+        let is_running = shadow.map(|shadow| self.inquiry.answers.contains_key(&shadow));
+        let words = |cause| single_words(cause, &shadow_name, is_running == Some(true));
+        let (why, condition, command) = match is_running {
             _ if !self.inquiry.has_quorum_without(None) => words(SingleCause::NoQuorum),
             None => words(SingleCause::NoNode),
             Some(_) if own.finds_no_room => words(SingleCause::NoRoom),
             Some(false) => words(SingleCause::NoAnswer),
             // Only the member knows whether its own connection works.
             Some(true) => match self.answer(id).and_then(|answer| answer.copies.as_ref()) {
-                Some(copies) if copies.cause() == SingleCause::NoAnswer => (
-                    format!("{shadow_name} runs, and the connection for the second copies is not open"),
-                    format!("if that lasts, check the network and the disk of {shadow_name}"),
-                    command!("posthousectl node show", &shadow_name),
-                ),
                 Some(copies) if !copies.cause.is_empty() => words(copies.cause()),
                 _ => words(SingleCause::CatchingUp),
             },

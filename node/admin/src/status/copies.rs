@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use posthouse_core::shadow::{SINGLE_MESSAGES, ShadowStatus};
-use posthouse_policy::advice::{Warning, WarningKind, command};
+use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
 use posthouse_policy::shadow::{has_delivery_lease, wants_copies};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
@@ -208,7 +208,8 @@ pub(super) fn risks(survey: &Survey<'_>, known: &[Warning]) -> Vec<Warning> {
     let mut risks = refusing_connectors(survey);
     for member in &survey.status.members {
         let is_known = |risk: &Warning| known.iter().any(|one| (one.kind, &one.object) == (risk.kind, &risk.object));
-        risks.extend(no_place_for_copies(member).filter(|risk| !survey.has_disk_fault(member) && !is_known(risk)));
+        let no_place = no_place_for_copies(member, &survey.status.members);
+        risks.extend(no_place.filter(|risk| !survey.has_disk_fault(member) && !is_known(risk)));
         risks.extend(waiting_for(member, survey));
     }
     let silent: Vec<&str> = survey.status.members.iter().filter(|one| !one.reachable).map(|one| &*one.name).collect();
@@ -223,13 +224,19 @@ pub(super) fn risks(survey: &Survey<'_>, known: &[Warning]) -> Vec<Warning> {
     risks
 }
 
+/// [`single_words`] about the shadow of `member`.
+fn why_single(member: &v1::Member, members: &[v1::Member]) -> (String, String, CommandLine) {
+    let is_running = members.iter().any(|other| other.name == member.shadow && other.reachable);
+    single_words(member.single_copies_cause(), &member.shadow, is_running)
+}
+
 /// A node with messages is an obstacle at once.
-fn no_place_for_copies(member: &v1::Member) -> Option<Warning> {
-    let v1::Member { name, single_copies_cause: cause, shadow, .. } = member;
+fn no_place_for_copies(member: &v1::Member, members: &[v1::Member]) -> Option<Warning> {
+    let v1::Member { name, single_copies_cause: cause, .. } = member;
     if cause.is_empty() || member.single_copies_secs < EMPTY_SECS_MAX {
         return None;
     }
-    let (why, condition, command) = single_words(member.single_copies_cause(), shadow);
+    let (why, condition, command) = why_single(member, members);
     let risk = mail_risk(WarningKind::OneCopy, format!("{name} accepts messages with one copy"), why);
     Some(risk.about("node", name).remedy(condition, command))
 }
@@ -250,7 +257,7 @@ fn refusing_connectors(survey: &Survey<'_>) -> Vec<Warning> {
         _ if members.len() == 1 => (String::new(), "the cluster has no second node".to_owned()),
         Some(first) => {
             let names: Vec<&str> = refusing.iter().map(|member| member.name.as_str()).collect();
-            (format!(" on {}", names.join(" and ")), single_words(first.single_copies_cause(), &first.shadow).0)
+            (format!(" on {}", names.join(" and ")), why_single(first, members).0)
         }
         None => return Vec::new(),
     };
@@ -345,11 +352,21 @@ mod tests {
         let warned = |cause: &str, single_copies_secs| {
             let (name, shadow, single_copies_cause) = ("n1".to_owned(), "n2".to_owned(), cause.to_owned());
             let member = v1::Member { name, shadow, single_copies_cause, single_copies_secs, ..v1::Member::default() };
-            no_place_for_copies(&member).map(|risk| risk.to_string()).unwrap_or_default()
+            no_place_for_copies(&member, &[]).map(|risk| risk.to_string()).unwrap_or_default()
         };
         assert_eq!([warned("no_answer", 59), warned("", 600)], ["", ""]);
         let silent = format!("n1 accepts messages with one copy: n2 does not answer   on n2: {}", start_node());
         assert_eq!(warned("no_answer", 60), silent);
+    }
+
+    #[test]
+    fn a_shadow_that_serves_is_not_called_silent() {
+        let (shadow, single_copies_cause) = ("n2".to_owned(), "no_answer".to_owned());
+        let member = v1::Member { shadow, single_copies_cause, ..v1::Member::default() };
+        let n2 = v1::Member { name: "n2".to_owned(), reachable: true, ..v1::Member::default() };
+        let (why, _, command) = why_single(&member, &[n2]);
+        assert_eq!(why, "n2 runs, and the connection for the second copies is not open");
+        assert_eq!(command.to_string(), "posthousectl node show n2");
     }
 
     #[test]
