@@ -134,7 +134,7 @@ fn warnings(route: &SendConnector, level: u32) -> Vec<Warning> {
 
 /// A connector of Microsoft 365 identifies its client by a certificate of a public CA.
 fn unknown_certificate(route: &SendConnector, view: &StateView) -> Option<Warning> {
-    let is_microsoft = route.smart_hosts.iter().any(|host| host.host.ends_with(".mail.protection.outlook.com"));
+    let is_microsoft = route.smart_hosts.iter().any(SmartHost::is_microsoft_connector);
     let name = route.tls_certificate_name.as_ref().filter(|_| is_microsoft)?;
     super::tls::list(view).certificates.iter().find(|one| one.name == *name && one.own_ca)?;
     let warning = Warning::remark(format!("Microsoft 365 does not recognise the certificate {name}"))

@@ -43,6 +43,7 @@ fn smart_hosts_on_one_cluster() {
         a_refused_password_is_tried_once,
         hosts_that_relay_by_address_get_ipv4,
         a_connector_gets_the_host_of_its_domain,
+        no_connector_knows_the_clusters_ca,
         amazon_ses_gets_one_signature,
         old_tls_is_named_with_what_is_needed,
         a_certificate_of_the_ca_file_is_trusted,
@@ -131,6 +132,15 @@ fn a_connector_gets_the_host_of_its_domain(cluster: &mut TestCluster) {
     let (code, said) = cluster.ctl.fails(&add("filtered.example"));
     assert!(code != 0 && said.contains("--to HOST:25"), "{said}");
     cluster.ctl.ok(&[&add("filtered.example")[..], &["--to", "new-example.x-v1.mx.microsoft:25"]].concat());
+}
+
+fn no_connector_knows_the_clusters_ca(cluster: &mut TestCluster) {
+    let add =
+        "route add ca.example --preset microsoft365-connector --tenant corp.example --tls-certificate-name default";
+    for host in ["corp-example.mail.protection.outlook.com", "new-example.x-v1.mx.microsoft"] {
+        cluster.ctl.says(&format!("{add} --to {host}:25"), 0, &["does not recognise the certificate default"]);
+        cluster.ctl.says("route remove ca.example", 0, &[]);
+    }
 }
 
 fn amazon_ses_gets_one_signature(cluster: &mut TestCluster) {
