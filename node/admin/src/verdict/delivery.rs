@@ -8,6 +8,7 @@ use posthouse_client::words::span;
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::route::AddressSpace;
 use posthouse_proto::v1;
+use posthouse_smtp::mail::ReplyCode;
 use posthouse_smtp::smtp::client::FailedAttempt;
 
 use crate::risk_words::{count, listed, mail_risk, wait};
@@ -238,10 +239,13 @@ impl<'a> Route<'a> {
         if refuses_certificate && let Some((save, pin)) = route.save_command().zip(route.pin_command()) {
             return risk.remedy("if its certificate is self-signed, save it", save).remedy("and then pin it", pin);
         }
-        let option = match &route.auth {
-            None => return risk,
-            Some(auth) if auth.oauth.is_some() => "--oauth-secret-file",
-            Some(_) => "--auth-password-file",
+        let logins = self.nodes.iter().filter_map(|one| FailedAttempt(&one.flow.error).login_refusal());
+        let is_refused_for_good = logins.map(ReplyCode::is_permanent).max();
+        let option = match (&route.auth, is_refused_for_good) {
+            // With a wrong secret, a node has no token to log in with.
+            (Some(auth), None | Some(true)) if auth.oauth.is_some() => "--oauth-secret-file",
+            (Some(_), Some(true)) => "--auth-password-file",
+            _ => return risk,
         };
         let set = command!("posthousectl route set", self.name).words(option).words("FILE");
         risk.remedy("if its secret is wrong or has expired", set)

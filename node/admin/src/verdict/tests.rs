@@ -1,7 +1,7 @@
 //! The verdict on what three members have counted. No known cause helps it here.
 #![allow(clippy::unwrap_used)]
 
-use posthouse_policy::route::{SendConnector, SendTls};
+use posthouse_policy::route::{RouteAuth, SendConnector, SendTls};
 use posthouse_policy::state::{ClusterState, Versioned};
 
 use super::*;
@@ -95,6 +95,27 @@ fn only_a_refused_certificate_is_offered_for_a_pin() {
         for command in ["-connect hub.example:25", "route set out --tls-ca-file smart-host.pem"] {
             assert_eq!(words.contains(command), is_offered, "{words}");
         }
+    }
+}
+
+#[test]
+fn only_a_password_that_is_refused_for_good_may_be_wrong() {
+    let auth = Some(RouteAuth {
+        user: "scan".to_owned(),
+        sealed_password: posthouse_policy::secret::SealedSecret(String::new()),
+        oauth: None,
+    });
+    let out = SendConnector { smart_hosts: vec![HUB.parse().unwrap()], auth, ..SendConnector::new("out") };
+    let routes = Arc::new([("out".to_owned(), Versioned { revision: 1, value: Arc::new(out) })].into());
+    let state = ClusterState { routes, ..ClusterState::default() };
+    for (cause, is_offered) in [
+        ("the smart host refused our login: 535 5.7.8 Username and Password not accepted", true),
+        ("the smart host refused our login: 454 4.7.0 Too many login attempts", false),
+        ("connection refused", false),
+    ] {
+        let flow = v1::RouteFlow { error: format!("{HUB} [10.0.0.7]: {cause}"), ..due("a", 60) };
+        let words = judged_in(&state, vec![by_hub(flow)], Vec::new(), Vec::new()).found[0].to_string();
+        assert_eq!(words.contains("route set out --auth-password-file FILE"), is_offered, "{words}");
     }
 }
 

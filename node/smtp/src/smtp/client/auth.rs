@@ -6,6 +6,7 @@ use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use super::failed_attempt::LOGIN_REFUSED;
 use crate::mail::Reply;
 
 /// Most iterations accepted from a server, so that it cannot keep us busy. RFC 7677 §4 requires at least 4096.
@@ -121,7 +122,7 @@ impl Login {
 
     /// Handles a reply.
     pub(super) fn handle_reply(&mut self, reply: &Reply) -> AuthStep {
-        let refused = |reply: &Reply| AuthStep::Failed(format!("the smart host refused our login: {reply}"));
+        let refused = |reply: &Reply| AuthStep::Failed(format!("{LOGIN_REFUSED}{reply}"));
         match (reply.code.0, &self.stage) {
             (235, Stage::PlainSent | Stage::LoginSent | Stage::ScramLast) => AuthStep::Done,
             // RFC 4954 §4: the final server message may be part of the 235 reply.

@@ -5,6 +5,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use super::failed_attempt::TOKEN_REFUSED;
 use crate::mail::Reply;
 
 /// RFC 4954 §4: the longest line that a server must accept during a login, without CRLF.
@@ -132,9 +133,9 @@ impl TokenLogin {
             }
             (200..=399, _) => TokenStep::Failed(format!("the smart host answered our login with {reply}")),
             (_, Stage::Explained { detail }) if !detail.is_empty() => {
-                TokenStep::Failed(format!("the smart host refused our access token: {reply} ({detail})"))
+                TokenStep::Failed(format!("{TOKEN_REFUSED}{reply} ({detail})"))
             }
-            _ => TokenStep::Failed(format!("the smart host refused our access token: {reply}")),
+            _ => TokenStep::Failed(format!("{TOKEN_REFUSED}{reply}")),
         }
     }
 }

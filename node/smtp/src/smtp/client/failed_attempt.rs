@@ -61,6 +61,9 @@ const INSTEAD_OF: &str = " instead of ";
 const NO_ROUTE: &str = "no route for domain ";
 /// The words for each fault of a certificate begin like this.
 const CERTIFICATE_REFUSED: &str = "TLS handshake failed: its certificate ";
+/// The reply of the smart host follows these words.
+pub(super) const LOGIN_REFUSED: &str = "the smart host refused our login: ";
+pub(super) const TOKEN_REFUSED: &str = "the smart host refused our access token: ";
 const AWAITS_QUORUM: &str = "waits for the quorum";
 /// Between two next hops, and between a reason and its details.
 const SEPARATOR: &str = "; ";
@@ -114,6 +117,16 @@ impl<'a> FailedAttempt<'a> {
     #[must_use]
     pub fn refused_a_certificate(self) -> bool {
         self.hops().any(|hop| matches!(hop.cause, Cause::Other(words) if words.starts_with(CERTIFICATE_REFUSED)))
+    }
+
+    /// The code with which a next hop refused our password or access token.
+    #[must_use]
+    pub fn login_refusal(self) -> Option<ReplyCode> {
+        self.hops().find_map(|hop| {
+            let Cause::Other(words) = hop.cause else { return None };
+            let reply = words.strip_prefix(LOGIN_REFUSED).or_else(|| words.strip_prefix(TOKEN_REFUSED))?;
+            split_code(reply).map(|(code, _)| code)
+        })
     }
 
     /// Whether the connection broke, went silent or was garbled in `phase`.
