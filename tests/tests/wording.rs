@@ -41,11 +41,7 @@ const SEARCHES: &[(&str, &[&str])] = &[
     ),
     (
         "texts of providers, classified where they enter",
-        &[
-            "node/core/src/queue/scheduling/failure_watch/replies.rs",
-            "node/outbound/src/oauth/answer.rs",
-            "node/outbound/src/reply_class.rs",
-        ],
+        &["node/outbound/src/oauth/answer.rs", "node/outbound/src/replies/mod.rs"],
     ),
     (
         "texts of RocksDB, clap, the TOML parser and the system, classified where they enter",

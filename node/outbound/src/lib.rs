@@ -16,7 +16,7 @@ mod login_advice;
 mod needs;
 mod oauth;
 mod proxy;
-mod reply_class;
+mod replies;
 mod resolve;
 #[cfg(test)]
 mod tests;
@@ -41,7 +41,10 @@ pub use ldap::{Depth, LdapConnection, LdapEntry, LdapError, ldap_escape};
 pub use learned::{Learned, LearnedRefusal};
 pub use oauth::{KeptToken, RefreshTokens, Tokens};
 pub use proxy::{FindProxy, Proxy};
-pub use reply_class::{ReplyClass, ReplyMeaning, host_of, names_only_recipients, reply_meaning};
+pub use replies::{
+    ReplyClass, ReplyMeaning, ReplySubject, host_of, is_sending_limit, may_be_block, names_only_recipients,
+    reply_meaning, reply_subject,
+};
 pub use resolve::{NextHop, Unreachable, no_route};
 pub use tls_policy::{DueReport, FindPolicySettings, PolicySettings, ReportAuthor, TlsPolicies, check_trust_anchors};
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_proto::v1::{MemberStatusReply, RefusedMail};
 
-use crate::risk_words::{count, wait};
+use crate::risk_words::{count, wait, with_other_ehlo_name};
 
 /// The noun of a warning about messages that wait.
 pub(crate) const NEXT_HOP: &str = "next_hop";
@@ -37,6 +37,10 @@ fn found(answers: &[Option<MemberStatusReply>], may_be_block: bool, is_wanted: i
         let place = (route, &one.next_hop, (!is_block).then(|| key(one)));
         let sum = sums.entry(place).or_insert_with(|| RefusedMail { messages: 0, may_be_block, ..one.clone() });
         sum.messages += one.messages;
+        sum.refuses_ehlo |= one.refuses_ehlo;
+        if sum.sender_to_rewrite.is_empty() {
+            sum.sender_to_rewrite.clone_from(&one.sender_to_rewrite);
+        }
         for (common, own) in
             [(&mut sum.client, &one.client), (&mut sum.sender, &one.sender), (&mut sum.domain, &one.domain)]
         {
@@ -55,7 +59,17 @@ fn key(one: &RefusedMail) -> [&str; 4] {
 }
 
 fn warning(route: &str, sum: &RefusedMail) -> Warning {
-    let RefusedMail { next_hop, reply, client, sender, domain, messages, may_be_block } = sum;
+    let RefusedMail {
+        next_hop,
+        reply,
+        client,
+        sender,
+        domain,
+        messages,
+        may_be_block,
+        refuses_ehlo,
+        sender_to_rewrite,
+    } = sum;
     let common = [(" of client ", client), (" from ", sender), (" to ", domain)];
     let whose: String =
         common.iter().filter(|(_, name)| !name.is_empty()).flat_map(|(word, name)| [*word, name.as_str()]).collect();
@@ -68,12 +82,20 @@ fn warning(route: &str, sum: &RefusedMail) -> Warning {
     let filters = [("--client-ip", client), ("--sender", sender), ("--domain", domain)];
     let filters = filters.into_iter().filter(|(_, value)| !value.is_empty());
     let list = filters.fold(command!("posthousectl queue list"), |list, (flag, value)| list.option(flag, [value]));
-    Warning::new(kind, format!("{} {} for {next_hop}", count(*messages), wait(*messages)))
+    let mut warning = Warning::new(kind, format!("{} {} for {next_hop}", count(*messages), wait(*messages)))
         .because(format!("on route {route}, {what}: {}", reply.chars().take(REPLY_CHARS_MAX).collect::<String>()))
         .about(NEXT_HOP, next_hop)
         .messages(*messages)
-        .remedy("to see which", list)
-        .remedy("when that is mended, to try at once", command!("posthousectl queue retry --all"))
+        .remedy("to see which", list);
+    // Waiting mail follows a changed route or rewrite by itself.
+    if *refuses_ehlo {
+        return with_other_ehlo_name(warning, route);
+    }
+    if !sender_to_rewrite.is_empty() {
+        let rewrite = command!("posthousectl rewrite add", sender_to_rewrite, "--to ADDRESS");
+        warning = warning.remedy("to send from an address that it accepts", rewrite);
+    }
+    warning.remedy("after a correction at the smart host, to try at once", command!("posthousectl queue retry --all"))
 }
 
 /// Characters of a reply.

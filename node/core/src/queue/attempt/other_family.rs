@@ -1,7 +1,9 @@
 //! Offers a message over the other of IPv4 and IPv6 when a next hop may have refused our address. PTR records, SPF
 //! records and allowlists often have only one of a node's two addresses.
 
-use posthouse_outbound::{Connection, NoOtherFamily, Outcome, ReplyClass, reply_meaning};
+use posthouse_outbound::{
+    Connection, NoOtherFamily, Outcome, ReplyClass, is_sending_limit, may_be_block, reply_meaning,
+};
 use posthouse_storage::spool::MessageRecord;
 
 use super::delivery::{connection_demand, deliver};
@@ -9,7 +11,6 @@ use super::message_body::MessageBody;
 use super::next_message::{ConnectionTarget, NextInQueue, OpenedMessage};
 use crate::queue::index::Job;
 use crate::queue::results::outcomes::{AttemptResult, RecipientIndexes};
-use crate::queue::scheduling::failure_watch::{is_sending_limit, may_be_block};
 use crate::queue::shared::QueueShared;
 
 /// Retries for which a refused message waits for a final reply over the other family. Enough for greylisting.

@@ -130,6 +130,8 @@ fn with_block(route: v1::RouteTrouble, block: RouteBlock) -> v1::RouteTrouble {
         domain: one.scope.domain.map(|domain| domain.to_string()).unwrap_or_default(),
         messages: one.messages,
         may_be_block: one.may_be_block,
+        refuses_ehlo: one.refuses_ehlo,
+        sender_to_rewrite: one.sender_to_rewrite.map(|sender| sender.text()).unwrap_or_default(),
     });
     let route = v1::RouteTrouble { ready, refused: refused.collect(), ..route };
     match block {

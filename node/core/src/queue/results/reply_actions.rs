@@ -1,11 +1,14 @@
 //! Tells the queue what the replies to a message show beyond that message: about our speed, a quota, our account or the
 //! sender. Such refusals fail no message. One that came too early is queued again, as if it had not been tried.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use metrics::counter;
-use posthouse_outbound::{ATTEMPTS_TOTAL, Outcome, ReplyClass, ReplyMeaning, names_only_recipients, reply_meaning};
+use posthouse_outbound::{
+    ATTEMPTS_TOTAL, Outcome, ReplyClass, ReplyMeaning, ReplySubject, is_sending_limit, may_be_block,
+    names_only_recipients, reply_meaning, reply_subject,
+};
 use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{Domain, HopName, Reply};
@@ -14,9 +17,7 @@ use posthouse_storage::spool::{MessageRecord, Recipient, RecipientsDigest};
 
 use super::outcomes::{AttemptResult, RecipientIndexes};
 use crate::queue::index::Job;
-use crate::queue::scheduling::failure_watch::{
-    Answered, FailureWatch, MailScope, REPEATED, Refused, is_sending_limit, may_be_block,
-};
+use crate::queue::scheduling::failure_watch::{Answered, FailureWatch, MailScope, REPEATED, Refused};
 use crate::queue::scheduling::refusal::Refusal;
 use crate::queue::shared::QueueShared;
 
@@ -67,7 +68,9 @@ fn doubtful_refusals<'a>(
     let is_doubtful = |outcome: &Outcome, recipient: &Recipient| match meaning_of(route, &result.next_hop, outcome) {
         Some(meaning) => meaning.class != ReplyClass::SlowDown,
         // A limit can also be reached in the middle of the recipients.
-        None => is_sending_limit(outcome) || may_be_block(outcome) && !accepted.contains(recipient.path.filed_under()),
+        None => {
+            is_sending_limit(outcome) || may_be_block(outcome) && !accepted.contains_key(recipient.path.filed_under())
+        }
     };
     let all = answers(record, indexes, result).enumerate();
     let doubtful = all.filter(|(_, (recipient, outcome))| is_doubtful(outcome, recipient));
@@ -84,11 +87,18 @@ fn watch_refusal(
 ) -> bool {
     let (Some(route), Some(&(place, first))) = (job.route.as_deref(), doubtful.first()) else { return false };
     let Some(outcome) = result.outcomes.get(place) else { return false };
+    let meaning = meaning_of(route, &result.next_hop, outcome);
+    // Another sender mends neither a blocked account, nor the one sender that the route gives to all mail.
+    let is_beyond_rewrite = route.rewrite_from.is_some() || meaning.is_some_and(|one| one.class != ReplyClass::Sender);
+    let subject = match reply_subject(outcome).unwrap_or_default() {
+        ReplySubject::SenderAddress if is_beyond_rewrite => ReplySubject::SenderOrLimit,
+        subject => subject,
+    };
     let refused = Refused {
         reply: outcome.reply(),
-        reason: meaning_of(route, &result.next_hop, outcome).map(|meaning| meaning.reason),
-        is_limit: is_sending_limit(outcome),
-        is_about_recipient: matches!(outcome, Outcome::Failed { is_about_recipient: true, .. }),
+        reason: meaning.map(|meaning| meaning.reason),
+        subject,
+        came_to_rcpt: matches!(outcome, Outcome::Failed { is_about_recipient: true, .. }),
         has_waited: matches!(FailedAttempt(&first.last_reply).first().cause, Cause::RefusesSeveral { .. }),
         is_trusted: shared.is_from_trusted_client(record),
     };
@@ -144,8 +154,8 @@ fn note_answer(
     }
     let has_waiting = index.watch(job, |watch| {
         let has_waiting = watch.holds_any();
-        for domain in domains {
-            let message = answered(job, record, &result.next_hop, domain, RecipientsDigest::default());
+        for (domain, recipients) in domains {
+            let message = answered(job, record, &result.next_hop, domain, recipients);
             if has_delivered { watch.accepted(&message) } else { watch.answered(&message) }
         }
         if has_delivered && !waits {
@@ -285,15 +295,19 @@ fn answers<'a, 'b>(
     indexes.iter().filter_map(|index| record.recipients.get(*index)).zip(&result.outcomes)
 }
 
-/// The domains of the recipients with such an outcome.
+/// The recipients with such an outcome, by their domains.
 fn domains_with<'a>(
     record: &'a MessageRecord,
     indexes: &RecipientIndexes,
     result: &AttemptResult,
     is_wanted: fn(&Outcome) -> bool,
-) -> BTreeSet<&'a Domain> {
-    let wanted = answers(record, indexes, result).filter(|(_, outcome)| is_wanted(outcome));
-    wanted.map(|(recipient, _)| recipient.path.filed_under()).collect()
+) -> BTreeMap<&'a Domain, RecipientsDigest> {
+    let mut domains = BTreeMap::<_, RecipientsDigest>::new();
+    for (recipient, _) in answers(record, indexes, result).filter(|(_, outcome)| is_wanted(outcome)) {
+        let others = domains.entry(recipient.path.filed_under()).or_default();
+        *others = others.and(RecipientsDigest::of(&recipient.path));
+    }
+    domains
 }
 
 fn digest<'a>(recipients: impl Iterator<Item = &'a Recipient>) -> RecipientsDigest {

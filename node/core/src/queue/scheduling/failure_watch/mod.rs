@@ -3,12 +3,12 @@
 //! No reply tells a block from a series of bad messages, so what the smart host does with other mail decides:
 //!
 //! - [`series`]: the first messages with one refusal fail, and further messages wait.
-//! - [`waiting`]: a waiting message fails if it is refused again after mail of its kind was accepted.
+//! - [`waiting`]: a waiting message fails if it is refused again after mail of its kind was accepted, or its recipient
+//!   after another recipient of its domain.
 //! - [`sparing`]: where the provider counts refusals, mail like the refused mail waits without an attempt.
 //!
-//! Codes and words ([`replies`]) only shorten the way: a missing user fails at once, and a limit waits at once.
+//! Codes and words ([`ReplySubject`]) only shorten the way: a missing user fails at once, and a limit waits at once.
 
-mod replies;
 mod scope;
 mod series;
 mod sparing;
@@ -18,11 +18,10 @@ mod waiting;
 
 use std::cmp::Reverse;
 
-use posthouse_outbound::{ReplyClass, ReplyMeaning};
-use posthouse_smtp::mail::{HopName, Reply};
+use posthouse_outbound::{ReplyClass, ReplyMeaning, ReplySubject};
+use posthouse_smtp::mail::{HopName, Reply, ReversePath};
 use posthouse_smtp::smtp::client::REFUSES_SEVERAL;
 use posthouse_storage::spool::MessageId;
-pub(in crate::queue) use replies::{is_sending_limit, may_be_block};
 pub(in crate::queue) use scope::MailScope;
 use series::AllSeries;
 use sparing::Sparing;
@@ -30,7 +29,7 @@ pub(in crate::queue) use sparing::{KeptBack, REFUSED_RETRY_MS};
 pub(in crate::queue) use waiting::PROBE_MS;
 use waiting::{LastRefusal, Waiting};
 
-/// What a refusal means that is in no table, if its message waits.
+/// What a refusal means that is not known, if its message waits.
 pub(in crate::queue) const REPEATED: ReplyMeaning =
     ReplyMeaning { class: ReplyClass::Repeated, reason: REFUSES_SEVERAL };
 /// Time after which a waiting message is tried although it has been no probe.
@@ -53,14 +52,26 @@ pub(in crate::queue) struct Refused<'a> {
     pub(in crate::queue) reply: &'a Reply,
     /// What the provider means by it, if that is known.
     pub(in crate::queue) reason: Option<&'static str>,
-    /// The reply names a sending limit.
-    pub(in crate::queue) is_limit: bool,
-    /// The reply came to `RCPT`.
-    pub(in crate::queue) is_about_recipient: bool,
+    pub(in crate::queue) subject: ReplySubject,
+    pub(in crate::queue) came_to_rcpt: bool,
     /// The message has waited for a block before, perhaps on another node.
     pub(in crate::queue) has_waited: bool,
     /// Its client may relay, or it is our own report. A stranger must not be able to raise an alert.
     pub(in crate::queue) is_trusted: bool,
+}
+
+impl Refused<'_> {
+    /// Whether it may be a lasting refusal of the recipient. Postfix also refuses a name or a sender only at `RCPT`.
+    fn may_be_about_recipient(&self) -> bool {
+        let is_other =
+            matches!(self.subject, ReplySubject::EhloName | ReplySubject::SenderAddress | ReplySubject::Later);
+        self.came_to_rcpt && !is_other
+    }
+
+    /// Whether the mail of other clients can show that the recipient is the cause.
+    fn names_nothing_of_ours(&self) -> bool {
+        self.came_to_rcpt && matches!(self.subject, ReplySubject::Unclear | ReplySubject::Later)
+    }
 }
 
 /// Messages that wait because of one refusal.
@@ -72,6 +83,10 @@ pub(in crate::queue) struct RefusedMail {
     pub(in crate::queue) messages: u64,
     /// Nothing shows that the next hop accepts other mail.
     pub(in crate::queue) may_be_block: bool,
+    /// The next hop refuses the name in `EHLO`.
+    pub(in crate::queue) refuses_ehlo: bool,
+    /// A sender whose address it refuses.
+    pub(in crate::queue) sender_to_rewrite: Option<ReversePath>,
 }
 
 /// What the replies of the smart hosts of one route show.
@@ -91,9 +106,10 @@ pub(in crate::queue) struct FailureWatch {
 impl FailureWatch {
     /// Takes a refusal. Returns whether its message waits; otherwise it fails.
     pub(in crate::queue) fn refused(&mut self, message: &Answered<'_>, refused: &Refused<'_>, now_ms: i64) -> bool {
-        let words = replies::words(refused.reply);
-        let never_fails = refused.is_limit || refused.reason.is_some();
-        if !never_fails && self.waiting.is_passed_over(message) {
+        let words = series::words(refused.reply);
+        let never_fails = refused.subject == ReplySubject::SendingLimit || refused.reason.is_some();
+        let is_dead_address = refused.names_nothing_of_ours() && self.waiting.has_accepted_neighbour(message);
+        if !never_fails && (is_dead_address || self.waiting.is_passed_over(message)) {
             self.waiting.end(message.id, 1);
             self.words_about_content = words;
             return false;
@@ -103,8 +119,10 @@ impl FailureWatch {
             self.series.forget_blocks();
         }
         let is_probe = self.waiting.holds(message.id);
-        if !is_probe && refused.is_trusted && refused.reason.is_none() {
-            let begins_block = self.series.count(message, &words, refused.is_about_recipient, now_ms);
+        // The address of a device is often no mailbox.
+        let is_report_to_nobody = message.scope.is_report() && refused.may_be_about_recipient();
+        if !is_probe && refused.is_trusted && refused.reason.is_none() && !is_report_to_nobody {
+            let begins_block = self.series.count(message, &words, refused.may_be_about_recipient(), now_ms);
             if begins_block && !refused.has_waited {
                 let (next_hop, reply) = (message.next_hop, refused.reply.reason());
                 tracing::warn!(next_hop, reply, "smart host refuses messages, they wait");
@@ -118,7 +136,8 @@ impl FailureWatch {
                 Some(reason) => format!("{} ({reason})", refused.reply.reason()),
                 None => refused.reply.reason(),
             };
-            self.waiting.hold(message, LastRefusal { words, reply, is_counted: refused.reason.is_some() }, now_ms);
+            let last = LastRefusal { words, reply, subject: refused.subject, is_counted: refused.reason.is_some() };
+            self.waiting.hold(message, last, now_ms);
         }
         waits
     }
@@ -180,12 +199,16 @@ impl FailureWatch {
         for (kind, group) in self.waiting.groups() {
             let Some(since_ms) = group.refused_since_ms else { continue };
             let is_about_content = flows && group.last.words == self.words_about_content;
+            // No rewrite changes the sender of a report.
+            let can_be_rewritten = group.last.subject == ReplySubject::SenderAddress && !kind.is_report();
             let one = RefusedMail {
                 next_hop: group.next_hop.clone(),
                 reply: group.last.reply.clone(),
                 scope: kind.clone(),
                 messages: group.len() as u64,
                 may_be_block: self.accepted_ms <= since_ms && !is_about_content,
+                refuses_ehlo: group.last.subject == ReplySubject::EhloName,
+                sender_to_rewrite: kind.sender.clone().filter(|_| can_be_rewritten),
             };
             match blocks.iter_mut().find(|block| block.next_hop == one.next_hop) {
                 _ if !one.may_be_block => others.push(one),
@@ -230,5 +253,9 @@ impl RefusedMail {
     fn add(&mut self, other: &Self) {
         self.scope = self.scope.with(&other.scope);
         self.messages += other.messages;
+        self.refuses_ehlo |= other.refuses_ehlo;
+        if self.sender_to_rewrite.is_none() {
+            self.sender_to_rewrite.clone_from(&other.sender_to_rewrite);
+        }
     }
 }

@@ -50,6 +50,10 @@ impl MailScope {
         Self { recipients: None, ..self.clone() }
     }
 
+    pub(super) fn is_report(&self) -> bool {
+        self.sender.as_ref().is_some_and(ReversePath::is_null)
+    }
+
     pub(super) fn has_same_recipients(&self) -> bool {
         self.recipients.is_some()
     }

@@ -1,7 +1,11 @@
 //! Counts the messages in a row that get the same refusal. One or two are taken for bad messages, more for a block.
 
+use posthouse_smtp::mail::Reply;
+
 use super::{Answered, MailScope};
 
+/// Words of a reply that are compared. Ids and links mostly come later.
+const WORDS_COMPARED: usize = 6;
 /// Messages in a row that make a block. The messages before the last one fail, and are kept.
 const IN_A_ROW: usize = 3;
 /// Different refusals that are told apart on one route.
@@ -106,4 +110,12 @@ impl Series {
         let is_refuted = |other: &MailScope| self.scope.with(&message.scope).contains_kind(other);
         self.next_hop == message.next_hop && !self.other_accepted.as_ref().is_some_and(is_refuted)
     }
+}
+
+/// A reply without what differs from one message to the next: addresses, ids and times.
+pub(super) fn words(reply: &Reply) -> String {
+    let text = reply.text();
+    let is_constant = |word: &&str| !word.contains(|c: char| c.is_ascii_digit() || "@<[=".contains(c));
+    let words: Vec<&str> = text.split_whitespace().filter(is_constant).take(WORDS_COMPARED).collect();
+    format!("{} {:?} {}", reply.code.0, reply.enhanced, words.join(" "))
 }

@@ -1,18 +1,10 @@
 #![allow(clippy::unwrap_used)]
 
-use posthouse_outbound::Outcome;
-use posthouse_smtp::mail::{Domain, EnhancedCode, ForwardPath, ReversePath};
+use posthouse_smtp::mail::{Domain, ForwardPath};
 use posthouse_storage::spool::RecipientsDigest;
 
 use super::*;
 use crate::queue::scheduling::refusal::Refusal;
-
-fn reply(code: u16, enhanced: Option<(u16, u16)>, text: &str) -> Reply {
-    let enhanced = enhanced.map(|(subject, detail)| EnhancedCode::new(5, subject, detail));
-    let mut reply = Reply::new(code, enhanced, text.to_owned());
-    reply.is_received = true;
-    reply
-}
 
 fn mail(client: u64, sender: &str, recipient: &str) -> MailScope {
     let sender = ReversePath::try_from(sender.to_owned()).unwrap();
@@ -40,12 +32,12 @@ impl Route {
 
     fn refuses_as(&mut self, number: u64, change: impl FnOnce(&mut Refused<'_>)) -> bool {
         let message = self.message(number);
-        let reply = reply(554, None, &format!("Closed [id={number}]"));
+        let reply = Reply::new(554, None, format!("Closed [id={number}]"));
         let mut refused = Refused {
             reply: &reply,
             reason: None,
-            is_limit: false,
-            is_about_recipient: true,
+            subject: ReplySubject::Unclear,
+            came_to_rcpt: true,
             has_waited: self.watch.holds(message.id),
             is_trusted: true,
         };
@@ -117,11 +109,37 @@ fn a_message_fails_once_a_like_one_is_accepted() {
 }
 
 #[test]
-fn mail_of_another_client_fails_no_message() {
+fn mail_of_another_client_fails_only_a_dead_address() {
+    use ReplySubject::{Later, SenderAddress, SenderOrLimit, SendingLimit, Unclear};
+    for (came_to_rcpt, subject, accepted, waits) in [
+        (true, Unclear, "anna@far.example", false),
+        (true, Later, "anna@far.example", false),
+        (true, Unclear, "r2@far.example", true),
+        (true, Unclear, "anna@other.example", true),
+        (false, Unclear, "anna@far.example", true),
+        (true, SenderAddress, "anna@far.example", true),
+        (true, SenderOrLimit, "anna@far.example", true),
+        (true, SendingLimit, "anna@far.example", true),
+    ] {
+        let mut route = Route::default();
+        assert_eq!(route.refuses([1, 101, 2, 102]), [2, 102]);
+        route.recipient = Some(accepted);
+        route.accepts(200);
+        route.recipient = None;
+        let as_given = |refused: &mut Refused<'_>| (refused.came_to_rcpt, refused.subject) = (came_to_rcpt, subject);
+        assert_eq!(route.refuses_as(2, as_given), waits, "{came_to_rcpt} {subject:?} {accepted}");
+    }
+}
+
+#[test]
+fn neither_an_accepted_probe_nor_earlier_mail_shows_a_dead_address() {
     let mut route = Route::default();
     assert_eq!(route.refuses([1, 101, 2, 102]), [2, 102]);
-    route.accepts(200);
-    assert_eq!(route.refuses([2, 102, 3]), [2, 102, 3]);
+    let under_way = route.message(200);
+    assert_eq!(route.refuses([2]), [2]);
+    route.watch.accepted(&under_way);
+    route.accepts(102);
+    assert_eq!(route.refuses([2]), [2]);
 }
 
 #[test]
@@ -137,10 +155,12 @@ fn a_bad_message_fails_when_its_block_has_ended() {
 #[test]
 fn a_limit_with_little_room_fails_nothing() {
     let mut route = Route::default();
-    assert!((1..50).all(|number| route.refuses_as(number, |refused| refused.is_limit = true)));
+    assert!((1..50).all(|number| route.refuses_as(number, |refused| refused.subject = ReplySubject::SendingLimit)));
     route.accepts(50);
     let probes = route.probes_after(0);
-    assert!(probes.iter().all(|number| route.refuses_as(*number, |refused| refused.is_limit = true)));
+    assert!(
+        probes.iter().all(|number| route.refuses_as(*number, |refused| refused.subject = ReplySubject::SendingLimit))
+    );
     assert_eq!((probes, route.probes_after(0)), (vec![1, 2], vec![]));
 }
 
@@ -283,55 +303,4 @@ fn the_refused_message_is_not_the_next_probe() {
     assert!(!sparing.answered(&same, 0), "it was under way before the refusal");
     assert!(sparing.answered(&same, REFUSED_RETRY_MS));
     assert_eq!(sparing.take_released(), [message(0)]);
-}
-
-#[test]
-fn sending_limits_are_told_from_other_limits() {
-    for (text, expected) in [
-        ("User scan@corp.example has exceeded its 24-hour sending limit", true),
-        ("User has exceeded outgoing email quota", true),
-        ("Domain corp.example has exceeded the max emails per hour (200/200) allowed", true),
-        ("<relay@corp.example>: quota exceeded", false),
-        ("Outgoing message size exceeds the limit", false),
-        ("Too many recipients", false),
-    ] {
-        assert_eq!(is_sending_limit(&Outcome::refused(&reply(550, None, text))), expected, "{text}");
-    }
-}
-
-#[test]
-fn refusals_of_a_recipient_or_of_a_size_are_no_block() {
-    for (code, enhanced, text, is_about_recipient, expected) in [
-        (554, Some((7, 1)), "Relay access denied", true, true),
-        (550, None, "relaying denied", true, true),
-        (550, Some((1, 8)), "Bad sender", true, true),
-        (550, None, "Go away", false, true),
-        (554, Some((2, 0)), "Exception", false, true),
-        (550, Some((1, 1)), "User unknown, access denied", true, false),
-        (550, Some((4, 1)), "Recipient address rejected: Access denied", true, true),
-        (550, Some((7, 1)), "<a@far.example>: Recipient address rejected: User unknown", true, false),
-        (554, Some((7, 1)), "<a@far.example>: Recipient address rejected: Invalid-Recipient.", true, false),
-        (554, Some((7, 1)), "<a@far.example>: Recipient address rejected: Not in recipient list", true, false),
-        (525, Some((7, 13)), "Disabled recipient address", true, false),
-        (551, None, "not our user", true, false),
-        (550, Some((1, 0)), "<erp@corp.example> sender rejected", true, true),
-        (550, Some((1, 1)), "<erp@corp.example>: Sender address rejected: User unknown", true, true),
-        (552, Some((2, 2)), "Quota exceeded", false, true),
-        (550, Some((2, 1)), "Recipient limit reached", true, true),
-        (550, Some((4, 6)), "Try tomorrow", true, true),
-        (552, None, "Kontingent aufgebraucht", false, true),
-        (554, Some((7, 1)), "Mailbox disabled", false, true),
-        (550, Some((7, 1)), "User account is disabled", true, true),
-        (550, None, "No such user", true, false),
-        (550, None, "<user@corp.example> unknown", true, true),
-        (550, None, "Kontingent aufgebraucht", true, true),
-        (552, Some((3, 4)), "Too large", false, false),
-        (552, Some((2, 2)), "Mailbox full", false, false),
-        (550, Some((1, 1)), "User unknown", false, false),
-        (552, None, "Too large", false, false),
-        (554, Some((6, 0)), "Corrupt content", false, false),
-    ] {
-        let outcome = Outcome::Failed { reply: reply(code, enhanced, text), is_about_recipient };
-        assert_eq!(may_be_block(&outcome), expected, "{code} {text}");
-    }
 }

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use posthouse_storage::spool::MessageId;
+use posthouse_outbound::ReplySubject;
+use posthouse_storage::spool::{MessageId, RecipientsDigest};
 
 use super::{Answered, MailScope, REFUSED_RETRY_MS};
 
@@ -35,6 +36,8 @@ pub(super) struct Group {
     pub(super) refused_since_ms: Option<i64>,
     /// When the last new message of the group's kind began that was accepted.
     accepted_ms: Option<i64>,
+    /// The same for a new message of any client to the group's domain, with its recipients there.
+    domain_accepted: Option<(i64, RecipientsDigest)>,
     /// Messages that were accepted after they had waited here.
     passed: usize,
     /// Until when it sends no probe, because the provider has counted a probe that accepted mail had caused.
@@ -48,6 +51,7 @@ pub(super) struct Group {
 pub(super) struct LastRefusal {
     pub(super) words: String,
     pub(super) reply: String,
+    pub(super) subject: ReplySubject,
     /// The provider counts refusals, so the messages are no probes while nothing is accepted.
     pub(super) is_counted: bool,
 }
@@ -96,12 +100,25 @@ impl Waiting {
 
     /// Whether the next hop has accepted mail of the same kind between the last refusal of a message and this attempt.
     pub(super) fn is_passed_over(&self, message: &Answered<'_>) -> bool {
-        let Some(group) = self.kinds.get(&message.id).and_then(|kind| self.groups.get(kind)) else { return false };
-        let Some(refusal) = group.messages.get(&message.id) else { return false };
+        let Some((group, refusal)) = self.last_refusal(message) else { return false };
         let by_new_mail = group.accepted_ms.is_some_and(|at_ms| (refusal.at_ms..=message.began_ms).contains(&at_ms));
         // A few accepted probes among many messages are what a limit with little room looks like.
         let by_probes = group.passed - refusal.passed >= group.messages.len();
-        group.next_hop == message.next_hop && (by_new_mail || by_probes)
+        by_new_mail || by_probes
+    }
+
+    /// Whether the next hop has accepted new mail for other recipients in the domain of a message since its last refusal.
+    pub(super) fn has_accepted_neighbour(&self, message: &Answered<'_>) -> bool {
+        let Some((group, refusal)) = self.last_refusal(message) else { return false };
+        let Some((at_ms, recipients)) = group.domain_accepted else { return false };
+        at_ms >= refusal.at_ms && message.scope.recipients != Some(recipients)
+    }
+
+    /// `None` unless the message waits for the next hop that has answered it now.
+    fn last_refusal(&self, message: &Answered<'_>) -> Option<(&Group, &Refusal)> {
+        let group = self.groups.get(self.kinds.get(&message.id)?)?;
+        let refusal = group.messages.get(&message.id)?;
+        (group.next_hop == message.next_hop).then_some((group, refusal))
     }
 
     /// Whether messages of the same kind wait, and none was accepted since.
@@ -111,6 +128,11 @@ impl Waiting {
 
     /// The next hop has accepted a message for the recipients of its scope.
     pub(super) fn accepted(&mut self, message: &Answered<'_>) {
+        // An accepted probe may only show that a limit has a little room.
+        if !self.holds(message.id) {
+            self.note_domain_accepted(message);
+        }
+
         let kind = message.scope.kind();
         let Some(kind) = self.groups.get_key_value(&kind).map(|(known, _)| Arc::clone(known)) else { return };
         let Some(group) = self.groups.get_mut(&kind) else { return };
@@ -127,6 +149,15 @@ impl Waiting {
         } else {
             group.accepted_ms = Some(message.began_ms);
             self.add_probes(Some(&kind), 1);
+        }
+    }
+
+    fn note_domain_accepted(&mut self, message: &Answered<'_>) {
+        let Some(recipients) = message.scope.recipients else { return };
+        for (kind, group) in &mut self.groups {
+            if kind.domain == message.scope.domain && group.next_hop == message.next_hop {
+                group.domain_accepted = Some((message.began_ms, recipients));
+            }
         }
     }
 
