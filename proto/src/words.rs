@@ -244,6 +244,7 @@ words! {
         Tls = "tls",
         Login = "login",
         Recipient = "recipient",
+        Ehlo = "ehlo",
     }
 
     /// What was refused.

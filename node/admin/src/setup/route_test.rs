@@ -23,7 +23,7 @@ use crate::config::route::destination;
 use crate::context::Context;
 use crate::peers;
 use crate::problem::{internal, reject};
-use crate::risk_words::dane_is_off;
+use crate::risk_words::{dane_is_off, listed, with_other_ehlo_name};
 use crate::words;
 
 /// The longest test of a route. A next hop has five minutes for its greeting.
@@ -88,6 +88,7 @@ pub(crate) async fn test(context: &Context, request: v1::TestRouteRequest) -> Re
     }
     reply.results.sort_by(|one, other| one.node.cmp(&other.node));
     warnings.extend(nodes_to_allow(&view.state, route, &reply.results));
+    warnings.extend(refused_names(&reply.results).map(|warning| with_other_ehlo_name(warning, &route.name)));
     reply.warnings = warnings.iter().map(ToString::to_string).collect();
     reply.warning_details = warnings.iter().map(warning_out).collect();
     Ok(reply)
@@ -171,12 +172,13 @@ fn add_other_node(reply: &mut v1::TestRouteReply, mut other: v1::TestRouteReply)
 
 /// The result of this node.
 pub(super) fn result(context: &Context, route: &SendConnector, domain: &Domain, tested: &RouteTest) -> v1::TestResult {
+    let stage = tested.failed_at.map_or(TestStage::Other, words::test_stage);
     v1::TestResult {
         node: context.node_name.clone(),
         server: if route.mx { format!("the mail servers of {domain}") } else { destination(route) },
         ok: tested.deliverable,
         detail: if tested.deliverable { &tested.connected } else { &tested.cause }.clone(),
-        failed_at: tested.failed_at.map_or(TestStage::Other, words::test_stage).into(),
+        failed_at: if tested.refuses_ehlo { TestStage::Ehlo } else { stage }.into(),
     }
 }
 
@@ -226,6 +228,13 @@ pub(super) fn nodes_to_allow(
     addresses.dedup();
     let advice = format!("if the recipient exists, let the smart host relay for {}", addresses.join(", "));
     Some(Warning::remark(format!("{advice}, or for the public address behind which the nodes are")))
+}
+
+/// Names the nodes whose name in `EHLO` the next hop refuses.
+pub(super) fn refused_names(results: &[v1::TestResult]) -> Option<Warning> {
+    let refused = results.iter().filter(|result| result.failed_at() == TestStage::Ehlo);
+    let nodes: Vec<&str> = refused.map(|result| result.node.as_str()).collect();
+    (!nodes.is_empty()).then(|| Warning::remark(format!("the next hop refuses the name in EHLO of {}", listed(&nodes))))
 }
 
 /// Tests a route in its own task, which ends with the caller. The console calls the service on the stack of a page, and

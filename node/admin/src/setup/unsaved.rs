@@ -116,6 +116,8 @@ async fn test_route(
     let result = route_test::result(context, &new, &domain, &tested);
     let to_allow = route_test::nodes_to_allow(&context.view().state, &new, std::slice::from_ref(&result));
     warnings.extend(to_allow.as_ref().map(ToString::to_string));
+    let refused_name = route_test::refused_names(std::slice::from_ref(&result));
+    warnings.extend(refused_name.map(|one| format!("{one}: add --fqdn NAME, with a full host name in your domain")));
     Ok(v1::TestReply { results: vec![result], warnings, ..Default::default() })
 }
 

@@ -5,6 +5,7 @@ mod content;
 mod dkim;
 mod failed_messages;
 mod hidden_rules;
+mod hopeless_mail;
 mod ip_versions;
 mod mailing;
 mod name_servers;

@@ -40,7 +40,7 @@ impl Trial {
         match (chosen(visit).1, self.failure()?.failed_at()) {
             ("", TestStage::Login) | (_, TestStage::Token) => Some(2),
             (_, TestStage::Login) => Some(3),
-            (_, TestStage::Recipient) => None,
+            (_, TestStage::Recipient | TestStage::Ehlo) => None,
             ("" | "connector", _) => Some(1),
             _ => None,
         }
@@ -58,7 +58,7 @@ impl Trial {
             TestStage::Token => format!("{node} got no access token."),
             TestStage::Login => format!("{node} could not log in as {}.", self.route.auth_user()),
             TestStage::Tls => format!("TLS from {node} failed."),
-            TestStage::Recipient => format!("The next hop refuses the mail of {node}."),
+            TestStage::Recipient | TestStage::Ehlo => format!("The next hop refuses the mail of {node}."),
             _ => format!("{node} could not use the next hop."),
         };
         let next = match (self.step_to_repeat(visit), chosen(visit).0) {
@@ -66,6 +66,9 @@ impl Trial {
                 "The client ID and the secret are right. Repeat step 3; Microsoft may then need two hours.".to_owned()
             }
             (None, _) if failed_at == "recipient" => "Check the recipient, and that the nodes may relay.".to_owned(),
+            (None, _) if failed_at == "ehlo" => {
+                "Set fqdn in each node file to a full host name in your domain.".to_owned()
+            }
             (Some(1), "other") if failed_at == "tls" => {
                 "Check step 1. For a server without a trusted certificate, choose a weaker encryption there.".to_owned()
             }
@@ -92,7 +95,7 @@ impl Trial {
         };
         let passed = failures
             .clone()
-            .filter(|result| result.failed_at() != TestStage::Recipient)
+            .filter(|result| !matches!(result.failed_at(), TestStage::Recipient | TestStage::Ehlo))
             .map(|result| place(result).unwrap_or(0))
             .min()
             .unwrap_or(stages.len());

@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use posthouse_outbound::{ConnectStage, Connection, Outbound, Outcome, Probe, TlsFindings, reply_meaning};
+use posthouse_outbound::{
+    ConnectStage, Connection, Outbound, Outcome, Probe, ReplySubject, TlsFindings, reply_meaning, reply_subject,
+};
 use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::{Domain, Mailbox};
 use tokio::time::{Instant, timeout_at};
@@ -39,6 +41,8 @@ pub struct RouteTest {
     pub tls_rule: String,
     /// Where the connection failed, if that is known.
     pub failed_at: Option<ConnectStage>,
+    /// The next hop refuses the mail for the name in `EHLO`.
+    pub refuses_ehlo: bool,
     pub probe: Probe,
 }
 
@@ -132,13 +136,17 @@ impl RouteTest {
         let meaning = reply_meaning(route, next_hop, outcome.reply());
         let reason = meaning.map(|meaning| format!(" ({})", meaning.reason)).unwrap_or_default();
         self.deliverable = false;
-        let is_about_recipient = matches!(outcome, Outcome::Failed { is_about_recipient: true, .. });
+        // Postfix refuses a name or a sender only at `RCPT`.
+        let subject = reply_subject(outcome);
+        self.refuses_ehlo = subject == Some(ReplySubject::EhloName);
+        let names_sender = subject == Some(ReplySubject::SenderAddress);
+        let is_about_recipient = matches!(outcome, Outcome::Failed { is_about_recipient: true, .. }) && !names_sender;
         self.failed_at = is_about_recipient.then_some(ConnectStage::Recipient);
         self.is_returned = matches!(outcome, Outcome::Failed { .. }) && meaning.is_none();
         self.cause = format!("{next_hop} refuses mail {addresses}: {}{reason}", outcome.reply().reason());
         let fate = if self.is_returned { "would be returned to its sender" } else { "would wait" };
         self.verdict = format!("{fate}: {}", self.cause);
-        if let Outcome::Failed { is_about_recipient: false, .. } = outcome {
+        if matches!(outcome, Outcome::Failed { .. }) && !is_about_recipient && !self.refuses_ehlo {
             self.verdict.push_str("; that is its reply to the sender, and --sender tries another");
         }
     }
