@@ -47,6 +47,9 @@ pub enum HostError {
     NoSuchName,
     #[error("the name has no address")]
     NoAddress,
+    /// The machine's resolver does not tell which.
+    #[error("the name does not exist, or the name servers fail")]
+    NotFound,
     #[error("the name servers gave no answer: {0}")]
     NoAnswer(String),
 }
@@ -207,7 +210,7 @@ impl Host {
             }
             // A slow denial comes from a later name server, which may not have the internal names.
             Err(HostError::NoSuchName | HostError::NoAddress) => self.is_deleted |= !self.was_slow,
-            Err(HostError::NoAnswer(_)) => {}
+            Err(HostError::NotFound | HostError::NoAnswer(_)) => {}
         }
     }
 }

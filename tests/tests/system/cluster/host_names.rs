@@ -3,8 +3,10 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use posthouse_tests::cluster::START;
@@ -71,6 +73,70 @@ fn mail_and_logins_outlast_the_name_servers() {
         mail_flows(&cluster, "all-silent");
         status_names_what_is_not_found(&mut cluster);
     });
+}
+
+#[test]
+#[ignore = "extended: a quick test covers its subject"]
+fn a_failed_name_server_deletes_no_name() {
+    const SERVFAIL: u8 = 2;
+    const NXDOMAIN: u8 = 3;
+    needs!(Ability::Networks);
+    let mut lab = Lab::new();
+    lab.host("site", &[DC1]);
+    lab.at("site", || {
+        let response_code = answer_with_loopback();
+        let mut cluster = TestCluster::one_node();
+        fs::write(cluster.path().join("resolv.conf"), format!("nameserver {DC1}\n")).unwrap();
+        // The second `files` denies the name, as `myhostname` does on RHEL.
+        let sources = cluster.path().join("nsswitch.conf");
+        fs::write(&sources, "hosts: files dns files\n").unwrap();
+        let script = "mount --bind \"$0\" /etc/nsswitch.conf && exec \"$@\"";
+        let with_sources = ["sh", "-c", script, sources.to_str().unwrap()].map(str::to_owned);
+        cluster.nodes[0].under = [&with_resolver(&cluster)[..], &with_sources].concat();
+        cluster.ctl.says(&format!("route set default --to hub.corp.example:{}", cluster.sink_addr.port()), 0, &[]);
+        // A new process has no open connection to the smart host.
+        let send_after_restart = |cluster: &mut TestCluster, id: &str| {
+            cluster.procs[0].take().unwrap().terminate();
+            cluster.restart_node(0);
+            let send = || Device::new("127.0.31.7", cluster.nodes[0].smtp).send(id, "a@partner.example");
+            until(START, id, || matches!(send(), Outcome::Promised(_)).then_some(()));
+        };
+        send_after_restart(&mut cluster, "name-found");
+        cluster.message_with("name-found");
+
+        response_code.store(SERVFAIL, Ordering::SeqCst);
+        send_after_restart(&mut cluster, "server-failed");
+        cluster.message_with("server-failed");
+
+        fs::write(&sources, "hosts: files dns\n").unwrap();
+        response_code.store(NXDOMAIN, Ordering::SeqCst);
+        send_after_restart(&mut cluster, "name-deleted");
+        cluster.ctl.until_it_says("queue list -o json", "the name does not exist");
+    });
+}
+
+/// Starts a name server on [`DC1`] that gives each name the address 127.0.0.1, while the returned response code is 0.
+fn answer_with_loopback() -> Arc<AtomicU8> {
+    /// RFC 1035 §4.1: the type A and the class IN, and such a record for the name of the question.
+    const A_IN: [u8; 4] = [0, 1, 0, 1];
+    const RECORD: [u8; 16] = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4, 127, 0, 0, 1];
+    let socket = UdpSocket::bind((DC1, 53)).unwrap();
+    let response_code = Arc::new(AtomicU8::new(0));
+    let current = Arc::clone(&response_code);
+    std::thread::spawn(move || {
+        let mut query = [0; 512];
+        while let Ok((length, client)) = socket.recv_from(&mut query) {
+            let code = current.load(Ordering::SeqCst);
+            let mut response = query[..length].to_vec();
+            response[2..4].copy_from_slice(&[0x81, 0x80 | code]);
+            if code == 0 && response.ends_with(&A_IN) {
+                response[7] = 1;
+                response.extend(RECORD);
+            }
+            socket.send_to(&response, client).unwrap();
+        }
+    });
+    response_code
 }
 
 /// The words before a command that give it the test's `/etc/resolv.conf`, in a mount namespace of its own.
