@@ -12,6 +12,8 @@ pub mod hosts;
 pub mod interfaces;
 pub mod join_section;
 pub mod log_output;
+pub mod memory;
+pub mod open_files;
 pub mod search_words;
 pub mod shared_secret;
 pub mod shutdown;

@@ -1,8 +1,8 @@
 //! Raises the limit of open files at start, because each session needs two. If the kernel allows too few, a warning is
 //! logged at once and not only when the limit is reached.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tracing::{info, warn};
+use posthouse_runtime::open_files;
+use tracing::warn;
 
 use crate::config::LimitsSection;
 
@@ -14,27 +14,16 @@ const BESIDES: u64 = 512;
 /// Raises the limit to what `limits.max_connections` needs.
 pub(crate) fn raise(limits: &LimitsSection) {
     let needed = needed(limits.max_connections);
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current.is_none_or(|current| current >= needed) {
-        return;
-    }
-    // Only root may raise the hard limit, so the second try leaves it as it is.
-    for maximum in [maximum.map(|maximum| maximum.max(needed)), maximum] {
-        let wanted = maximum.map_or(needed, |maximum| maximum.min(needed));
-        if setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).is_ok() {
-            break;
-        }
-    }
-    let now = getrlimit(Resource::Nofile).current;
-    match shortfall(now, limits.max_connections) {
-        None => info!(open_files = now, "limit of open files raised"),
-        Some(enough_for) => warn!(
+    open_files::raise(needed);
+    let now = open_files::limit();
+    if let Some(enough_for) = shortfall(now, limits.max_connections) {
+        warn!(
             open_files = now,
             needed,
             enough_for_connections = enough_for,
             fix = "LimitNOFILE= in the unit, or lower limits.max_connections",
             "the limit of open files is too low for limits.max_connections"
-        ),
+        );
     }
 }
 
