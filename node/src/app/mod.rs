@@ -13,6 +13,7 @@ mod large_clients;
 mod leave;
 mod node;
 mod older_members;
+mod open_files;
 mod pressure;
 mod recover;
 mod refresh_tokens;

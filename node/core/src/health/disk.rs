@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::tick::tick;
+use rustix::io::Errno;
 use tokio::time::Instant;
 
 /// Limits for a healthy disk.
@@ -42,8 +43,8 @@ struct State {
     /// How long the last probes took, the newest first.
     took: [Duration; 3],
     trouble: Option<String>,
-    /// The only problem is that little space is left.
-    is_full: bool,
+    /// The disk works: the only problem is that space, inodes or open files are short.
+    is_short: bool,
 }
 
 impl DiskProbe {
@@ -54,16 +55,16 @@ impl DiskProbe {
         probe.state().sync_timeout = limits.sync_timeout;
         let this = probe.clone();
         scope.spawn_until_ended(async move {
-            let mut was_full = false;
+            let mut was_short = false;
             loop {
                 let began = Instant::now();
                 this.state().began = Some(began);
                 let dir = dir.clone();
-                let (trouble, is_full) = run_blocking(move || look(&dir, limits, was_full)).await;
-                was_full = is_full;
+                let (trouble, is_short) = run_blocking(move || look(&dir, limits, was_short)).await;
+                was_short = is_short;
                 {
                     let mut state = this.state();
-                    (state.began, state.trouble, state.is_full) = (None, trouble, is_full);
+                    (state.began, state.trouble, state.is_short) = (None, trouble, is_short);
                     state.took.rotate_right(1);
                     state.took[0] = began.elapsed();
                 }
@@ -103,7 +104,7 @@ impl DiskProbe {
     #[must_use]
     pub fn can_write(&self) -> bool {
         let state = self.state();
-        !state.waits_for(state.hang_time()) && (state.trouble.is_none() || state.is_full)
+        !state.waits_for(state.hang_time()) && (state.trouble.is_none() || state.is_short)
     }
 }
 
@@ -121,13 +122,13 @@ impl State {
     }
 }
 
-/// Runs one check. Returns the problem, and whether it is a full disk.
-fn look(dir: &Path, limits: DiskLimits, was_full: bool) -> (Option<String>, bool) {
+/// Runs one check. Returns the problem, and whether it is only a shortage.
+fn look(dir: &Path, limits: DiskLimits, was_short: bool) -> (Option<String>, bool) {
     let found = match posthouse_runtime::system::statvfs(dir) {
         Ok(found) => found,
         Err(error) => return (Some(format!("cannot be asked: {error}")), false),
     };
-    let max = limits.used_max_percent - if was_full { HYSTERESIS_PERCENT.min(limits.used_max_percent) } else { 0 };
+    let max = limits.used_max_percent - if was_short { HYSTERESIS_PERCENT.min(limits.used_max_percent) } else { 0 };
     let free = found.f_bavail.saturating_mul(found.f_frsize);
     let space = used_percent(found.f_bavail, found.f_blocks);
     if space >= max && free < limits.free_enough_bytes {
@@ -139,7 +140,13 @@ fn look(dir: &Path, limits: DiskLimits, was_full: bool) -> (Option<String>, bool
     if found.f_files > 0 && inodes >= max {
         return (Some(format!("{inodes} % of its inodes are used")), true);
     }
-    (sync(&dir.join(PROBE_FILE)).err().map(|error| format!("cannot be written: {error}")), false)
+    match sync(&dir.join(PROBE_FILE)) {
+        Ok(()) => (None, false),
+        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
+            (Some("cannot be checked, because the limit of open files is reached".to_owned()), true)
+        }
+        Err(error) => (Some(format!("cannot be written: {error}")), false),
+    }
 }
 
 fn used_percent(available: u64, all: u64) -> u8 {
@@ -185,9 +192,9 @@ mod tests {
     #[test]
     fn a_full_disk_takes_messages_and_one_that_hangs_or_fails_does_not() {
         let probe = DiskProbe::default();
-        let with = |trouble: Option<&str>, is_full, began| {
+        let with = |trouble: Option<&str>, is_short, began| {
             let (trouble, sync_timeout) = (trouble.map(str::to_owned), LIMITS.sync_timeout);
-            *probe.state() = State { began, sync_timeout, trouble, is_full, took: Default::default() };
+            *probe.state() = State { began, sync_timeout, trouble, is_short, took: Default::default() };
             (probe.trouble().is_none(), probe.can_write())
         };
         assert_eq!(with(None, false, Some(Instant::now())), (true, true));

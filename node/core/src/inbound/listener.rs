@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::counter;
-use posthouse_policy::connector::{Match, RemoteIpRange};
+use posthouse_policy::connector::{Match, ReceiveConnector, RemoteIpRange};
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::Scope;
@@ -19,10 +19,11 @@ use tokio_rustls::TlsAcceptor;
 
 use super::driver;
 use super::header::{self, PeerInfo, ProxyHeaderPolicy};
+use super::intake::Gate;
 use super::metrics_names::{CONNECTIONS, count_limit, count_refusals};
 use super::opening::{Opened, connector_tls, server_tls, transcript};
 use super::prefixed::Prefixed;
-use super::{Bound, ListenerInfo, Shared};
+use super::{Bound, ListenerInfo, SESSIONS_MAX, Shared};
 use crate::records::protocol_log::Transcript;
 use crate::records::refusals::{Refusal, RefusalKind};
 use crate::tls::Wanted;
@@ -164,6 +165,9 @@ async fn serve(
     };
     // Counted even if a limit refuses the connection, because the allowlist entry is in use.
     shared.options.usages.count_connection(&connector.name, range, now_ms());
+    let Ok(_place) = shared.places.try_acquire() else {
+        return refuse_full(shared, tcp, peer_info, door, &connector).await;
+    };
     let peer_source = peer_info.source;
     let (source, source_port) = (peer_source.ip(), peer_source.port());
     let PeerInfo { front, signed, session_id, rest, .. } = peer_info;
@@ -203,6 +207,30 @@ async fn serve(
     opened.taken.connections.increment(1);
     let _open = OpenSession::new(shared);
     driver::session(shared, tcp, rest, opened, ended).await;
+}
+
+/// Refuses a client because this node has all the sessions that it can have.
+async fn refuse_full(
+    shared: &Shared,
+    tcp: TcpStream,
+    peer_info: PeerInfo,
+    door: ListenerInfo,
+    connector: &ReceiveConnector,
+) {
+    let cause = match shared.options.sessions_max {
+        SESSIONS_MAX => format!("the node has its maximum of {SESSIONS_MAX} sessions"),
+        most => format!("the node's limit of open files allows only {most} sessions"),
+    };
+    shared.options.intake.refused(Gate::Connector(&connector.name), &cause);
+    counter!(CONNECTIONS, "connector" => connector.name.clone(), "result" => "limit").increment(1);
+    // A front tries another node if it gets no byte.
+    if peer_info.signed {
+        return;
+    }
+    let PeerInfo { rest, session_id, source, .. } = peer_info;
+    let (tls, from) = (door.implicit_tls.then(|| connector_tls(connector)), Some((source, door.service_port)));
+    let refused = Refused { tcp, rest, tls, session_id, connector: &connector.name, from };
+    refused.tell(shared, reply::too_many_connections(), cause, None).await;
 }
 
 /// A connection that is refused.

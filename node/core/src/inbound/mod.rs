@@ -63,7 +63,9 @@ use metrics_names::Counters;
 
 /// Concurrent sessions of one node, at some tens of kilobytes each. It exceeds the sum of the limits of a fresh
 /// cluster's three connectors, so that a flood on one connector does not block the others.
-const SESSIONS_MAX: usize = 16_384;
+pub const SESSIONS_MAX: usize = 16_384;
+/// Connections besides the sessions: checks by fronts, and clients that are refused.
+const OTHER_CONNECTIONS_MAX: usize = 64;
 
 /// A state that a quorum confirmed within this time counts as the newest.
 pub const STATE_FRESH: Duration = Duration::from_secs(5);
@@ -94,6 +96,8 @@ pub struct InboundOptions {
     pub admission: watch::Receiver<Admission>,
     /// Number of open sessions.
     pub sessions: Arc<AtomicU64>,
+    /// [`SESSIONS_MAX`], or less if the process may open too few files.
+    pub sessions_max: usize,
     /// Open sessions, to list and to end them.
     pub open: Sessions,
     /// Records when ranges, connectors and credentials were last used.
@@ -154,7 +158,10 @@ struct Shared {
     front_keys: FrontKeys,
     front_clocks: Arc<FrontClocks>,
     replay: Mutex<ReplayWindow>,
+    /// One for each connection.
     permits: Arc<Semaphore>,
+    /// One for each session.
+    places: Semaphore,
     /// For sessions that receive large messages or expand long lists.
     turns: Turns,
     passes: Passes,
@@ -255,7 +262,8 @@ impl Inbound {
             front_keys: FrontKeys::new(options.data_key.clone()),
             replay: Mutex::default(),
             front_clocks: Arc::clone(&front_clocks),
-            permits: Arc::new(Semaphore::new(SESSIONS_MAX)),
+            permits: Arc::new(Semaphore::new(options.sessions_max + OTHER_CONNECTIONS_MAX)),
+            places: Semaphore::new(options.sessions_max),
             turns: Turns::default(),
             passes: Passes::default(),
             log_throttle: LogThrottle::default(),

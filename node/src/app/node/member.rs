@@ -38,6 +38,7 @@ use tonic::transport::Server;
 use super::local_facts::FactSources;
 use super::{Node, Running, spool_repair};
 use crate::app::identity_renewal::renew_node;
+use crate::app::open_files::FileBudget;
 use crate::app::{AppError, backup, bootstrap, delivery, renewal, restoring};
 
 /// How long the spool may still be in use when this machine joins again, and the pause between attempts.
@@ -451,6 +452,7 @@ impl Node {
                 xclient: self.config.xclient.clone(),
                 admission: self.admission.subscribe(),
                 sessions: Arc::clone(&facts.sessions),
+                sessions_max: FileBudget::of_process().sessions_max,
                 open: context.sessions.clone(),
                 usages: context.usages.clone(),
                 counts,
@@ -517,6 +519,7 @@ fn queue_settings(config: &NodeConfig) -> QueueSettings {
         outbound_connection_failure_retry_interval: section.outbound_connection_failure_retry_interval,
         message_expiration_timeout: section.message_expiration_timeout,
         delay_notification_timeout: section.delay_notification_timeout,
+        attempts_max: FileBudget::of_process().attempts_max,
         ..QueueSettings::default()
     }
 }

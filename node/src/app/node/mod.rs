@@ -42,7 +42,7 @@ use tonic::Status;
 use tonic::transport::Server;
 
 use super::pressure::PressureWatch;
-use super::{AppError, bootstrap, leave, older_members, restoring};
+use super::{AppError, bootstrap, leave, older_members, open_files, restoring};
 
 /// How long fronts need to notice that a node is stopping or lacks a resource.
 pub(super) const FRONTS_NOTICE: Duration = Duration::from_millis(300);
@@ -122,6 +122,7 @@ struct Running {
 /// # Errors
 /// When it cannot start.
 pub async fn run_node(config: NodeConfig, metrics: PrometheusHandle, scope: Scope) -> Result<(), AppError> {
+    open_files::raise_limit();
     make_data_dir(&config.node.data_dir)?;
     older_members::check_for_node(&config.node.data_dir).await?;
     let mut original = None;
