@@ -1,7 +1,7 @@
 //! Measures disk, memory and commit latency and derives back pressure from them. Calls that may hang on a broken disk
 //! run outside the readiness loop, so that a node can still report the problem.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use metrics::gauge;
 use posthouse_core::health::{DiskProbe, Level, Pressure, PressureFlip, PressureSettings, Resource};
 use posthouse_policy::health::{Room, Thresholds};
+use posthouse_runtime::memory;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{SpaceNeeds, Spool};
@@ -22,6 +23,10 @@ const POLL: Duration = Duration::from_millis(250);
 /// How often the limit of memory is read, which is in a dozen files and seldom changes.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(5);
 const MIB: u64 = 1 << 20;
+/// With less memory, the program and its smallest buffers leave little for mail.
+const MEMORY_MIB_MIN: u64 = 256;
+/// How often the spool gives memory back while that is short. The allocator needs five seconds to return it.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(6);
 /// How often it is checked whether a test write is needed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for a test write before the next one.
@@ -44,8 +49,9 @@ struct Readings {
     disk: Mutex<DiskReading>,
     inodes: AtomicU64,
     memory: AtomicU64,
-    /// The bytes that this process may use, and when that was read.
-    memory_limit: Mutex<Option<(u64, Instant)>>,
+    /// The bytes that this process may use; 0 if that is not known.
+    memory_limit_bytes: AtomicU64,
+    memory_limit_read_at: Mutex<Option<Instant>>,
 }
 
 /// The spool's disk. Only what the spool can free counts as used: with other data on the disk, the share of all used
@@ -69,6 +75,8 @@ pub(super) struct PressureWatch {
     told_at: Mutex<Option<Instant>>,
     /// When the commit latency was last high enough to begin back pressure.
     slow_at: Mutex<Option<Instant>>,
+    /// The lowest share of memory since the queue was last empty, in per cent.
+    idle_memory: AtomicU64,
 }
 
 impl PressureWatch {
@@ -96,6 +104,11 @@ impl PressureWatch {
         });
         let (large_clients, counted) = (Arc::clone(&self.large_clients), spool.clone());
         scope.spawn_until_ended(async move { large_clients.keep_counted(&counted).await });
+        warn_of_little_memory();
+        // Simulated machines have no memory to watch.
+        if memory::limit_bytes().is_some() {
+            scope.spawn_until_ended(release_memory_when_short(Arc::clone(&self.pressure), spool.clone()));
+        }
         let pressure = Arc::clone(&self.pressure);
         scope.spawn_until_ended(probe_when_needed(pressure, disk, spool));
     }
@@ -105,11 +118,16 @@ impl PressureWatch {
         let mut pressure = self.pressure.lock().unwrap_or_else(PoisonError::into_inner);
         let disk = self.readings.disk();
         let needed_mib = disk.free_for(settings.disk_space.medium_to_low).div_ceil(MIB);
+        let memory = self.readings.memory.load(Ordering::Relaxed);
+        // Refusing mail cannot free the memory that a node has without any.
+        let idle_memory = if queued == 0 { memory } else { memory.min(self.idle_memory.load(Ordering::Relaxed)) };
+        self.idle_memory.store(idle_memory, Ordering::Relaxed);
+        let settings = &PressureSettings { memory: settings.memory.not_high_at(idle_memory), ..settings.clone() };
         for resource in Resource::ALL {
             let value = match resource {
                 Resource::DiskSpace => disk.used_percent(),
                 Resource::Inodes => self.readings.inodes.load(Ordering::Relaxed),
-                Resource::Memory => self.readings.memory.load(Ordering::Relaxed),
+                Resource::Memory => memory,
                 Resource::QueueLength => queued as u64,
                 Resource::CommitLatency => spool.commit_latency_ms(),
             };
@@ -130,6 +148,10 @@ impl PressureWatch {
         let trouble = pressure.trouble()?;
         Some(match pressure.worst().1 {
             Some((Resource::DiskSpace, _)) => format!("{trouble} and {needed_mib} MiB free"),
+            Some((Resource::Memory, _)) => {
+                let limit_mib = self.readings.memory_limit_bytes.load(Ordering::Relaxed) / MIB;
+                format!("{trouble} of the {limit_mib} MiB that the node may use")
+            }
             _ => trouble,
         })
     }
@@ -199,6 +221,31 @@ fn tell(flip: PressureFlip, low_at: u64, needed_mib: u64) {
     }
 }
 
+fn warn_of_little_memory() {
+    let Some(limit_mib) = memory::limit_bytes().map(|bytes| bytes / MIB) else { return };
+    if limit_mib < MEMORY_MIB_MIN {
+        tracing::warn!(
+            limit_mib,
+            needed_mib = MEMORY_MIB_MIN,
+            fix = "MemoryMax= and MemoryHigh= in the unit, or the memory limit of the container",
+            "the limit of memory is too low: this node may refuse mail, or be killed"
+        );
+    }
+}
+
+/// The spool empties its buffers only when more is written, and a node that refuses mail writes nothing.
+async fn release_memory_when_short(pressure: Arc<Mutex<Pressure>>, spool: Spool) {
+    loop {
+        tick(RELEASE_INTERVAL).await;
+        let (level, _) = pressure.lock().unwrap_or_else(PoisonError::into_inner).of(Resource::Memory);
+        if level > Level::Low
+            && let Err(error) = spool.release_memory().await
+        {
+            tracing::warn!(%error, "the spool cannot give memory back");
+        }
+    }
+}
+
 /// Test writes for three cases without traffic: a node out of rotation because of a slow disk must notice that the disk
 /// has recovered, and an idle node must notice a failed table write, and that its disk hangs or takes no writes. Another node
 /// then takes over its messages.
@@ -232,9 +279,8 @@ impl Readings {
             // File systems without fixed inodes report 0.
             self.inodes.store(percent(used, disk.f_files), Ordering::Relaxed);
         }
-        // All simulated machines share one process.
-        if !cfg!(feature = "simulation")
-            && let (Some(own), Some(all)) = (resident_bytes(), self.memory_limit(now))
+        if let Some(all) = self.memory_limit(now)
+            && let Some(own) = memory::resident_bytes()
         {
             self.memory.store(percent(own, all), Ordering::Relaxed);
         }
@@ -242,11 +288,12 @@ impl Readings {
 
     /// Blocking.
     fn memory_limit(&self, now: Instant) -> Option<u64> {
-        let mut limit = self.memory_limit.lock().unwrap_or_else(PoisonError::into_inner);
-        if limit.is_none_or(|(_, read_at)| now.saturating_duration_since(read_at) >= LIMIT_INTERVAL) {
-            *limit = memory_bytes().map(|bytes| (bytes, now));
+        let mut read_at = self.memory_limit_read_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if read_at.is_none_or(|read_at| now.saturating_duration_since(read_at) >= LIMIT_INTERVAL) {
+            self.memory_limit_bytes.store(memory::limit_bytes().unwrap_or(0), Ordering::Relaxed);
+            *read_at = Some(now);
         }
-        limit.map(|(bytes, _)| bytes)
+        Some(self.memory_limit_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 }
 
@@ -278,38 +325,6 @@ fn percent(part: u64, whole: u64) -> u64 {
     if whole == 0 { 0 } else { u64::try_from(u128::from(part) * 100 / u128::from(whole)).unwrap_or(100) }
 }
 
-/// proc(5): `VmRSS` of `status`.
-fn resident_bytes() -> Option<u64> {
-    kilobytes(&std::fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")
-}
-
-fn kilobytes(text: &str, name: &str) -> Option<u64> {
-    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
-    let number: u64 = rest.trim().strip_suffix("kB")?.trim_end().parse().ok()?;
-    Some(number.saturating_mul(1024))
-}
-
-/// The memory that this process may use: the machine's, or less if a control group limits it.
-fn memory_bytes() -> Option<u64> {
-    let total = kilobytes(&std::fs::read_to_string("/proc/meminfo").ok()?, "MemTotal:")?;
-    let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    Some(group_memory_bytes(Path::new("/sys/fs/cgroup"), &own).map_or(total, |limit| limit.min(total)))
-}
-
-/// The smallest memory limit (cgroups(7)) from the process's group up to `root`. `own` is the text of
-/// `/proc/self/cgroup`. systemd sets `MemoryMax=`, above which the kernel kills, and `MemoryHigh=`, above which it
-/// throttles.
-fn group_memory_bytes(root: &Path, own: &str) -> Option<u64> {
-    let name = own.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
-    // In a container `root` may already be our own group, and the name may point outside it.
-    let is_below = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
-    let group = if is_below { root.join(name) } else { root.to_owned() };
-    let groups = group.ancestors().take_while(|group| group.starts_with(root));
-    let files = groups.flat_map(|group| ["memory.max", "memory.high"].map(|file| group.join(file)));
-    // The word `max` means no limit and does not parse.
-    files.filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok()).min()
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -326,34 +341,7 @@ mod tests {
         assert!(readings.memory.load(Ordering::Relaxed) <= 100);
         assert!(readings.disk().free > 0);
         assert!(readings.inodes.load(Ordering::Relaxed) <= 100);
-        assert!(resident_bytes().unwrap() > 1_000_000 && resident_bytes().unwrap() < memory_bytes().unwrap());
-    }
-
-    #[test]
-    fn the_smallest_limit_of_the_groups_around_this_process_counts() {
-        let dir = tempfile::tempdir().unwrap();
-        let (root, unit) = (dir.path().join("cgroup"), "system.slice/posthouse-node.service");
-        for group in [root.join(unit), root.join("other.slice"), dir.path().join("x")] {
-            std::fs::create_dir_all(group).unwrap();
-        }
-        let own = format!("1:name=systemd:/other.slice\n0::/{unit}\n");
-        for (file, text, expected) in [
-            ("x/memory.max", "1", None),
-            ("cgroup/other.slice/memory.max", "2", None),
-            ("cgroup/system.slice/posthouse-node.service/memory.max", "max", None),
-            ("cgroup/system.slice/posthouse-node.service/memory.max", "800", Some(800)),
-            ("cgroup/system.slice/memory.max", "900", Some(800)),
-            ("cgroup/system.slice/memory.max", "700", Some(700)),
-            ("cgroup/system.slice/posthouse-node.service/memory.high", "600", Some(600)),
-            ("cgroup/memory.max", "650", Some(600)),
-        ] {
-            std::fs::write(dir.path().join(file), format!("{text}\n")).unwrap();
-            assert_eq!(group_memory_bytes(&root, &own), expected, "{file}: {text}");
-        }
-        for own in ["", "0::", "0::/", "0::/../x", "0:://x", "0::/not/seen/from/here", "4:memory:/other.slice"] {
-            assert_eq!(group_memory_bytes(&root, own), Some(650), "{own:?}");
-        }
-        assert_eq!(group_memory_bytes(&dir.path().join("nowhere"), &own), None);
+        assert!((1_000_000..memory::limit_bytes().unwrap()).contains(&memory::resident_bytes().unwrap()));
     }
 
     #[test]
@@ -431,16 +419,26 @@ mod tests {
         let commit_latency = "1000000/2000000/1500000/900000".parse().unwrap();
         let settings = PressureSettings { commit_latency, ..PressureSettings::default() };
         let watch = PressureWatch::default();
-        for (percent, trouble, refuses) in [
-            (71, None, false),
-            (73, Some("memory 73% is medium, low again at 71%"), false),
-            (75, Some("memory 75% is high, low again at 71%"), true),
-            (74, Some("memory 74% is high, low again at 71%"), true),
-            (73, Some("memory 73% is medium, low again at 71%"), false),
-            (71, None, false),
+        watch.readings.memory_limit_bytes.store(256 * MIB, Ordering::Relaxed);
+        for (percent, queued, level, refuses) in [
+            (71, 9, None, false),
+            (73, 9, Some("medium"), false),
+            (75, 9, Some("high"), true),
+            (74, 9, Some("high"), true),
+            (73, 9, Some("medium"), false),
+            (80, 9, Some("high"), true),
+            // What stays with an empty queue refuses no mail, until memory rises further.
+            (80, 0, Some("medium"), false),
+            (82, 9, Some("medium"), false),
+            (83, 9, Some("high"), true),
+            (71, 9, None, false),
+            (75, 9, Some("high"), true),
         ] {
             watch.readings.memory.store(percent, Ordering::Relaxed);
-            assert_eq!(watch.assess(&settings, &spool, 0).as_deref(), trouble, "{percent}");
+            let trouble = level.map(|level| {
+                format!("memory {percent}% is {level}, low again at 71% of the 256 MiB that the node may use")
+            });
+            assert_eq!(watch.assess(&settings, &spool, queued), trouble, "{percent}");
             let now = Instant::now();
             watch.published(trouble.is_none(), now);
             assert_eq!(watch.shortage(now + FRONTS_NOTICE).is_some(), refuses, "{percent}");

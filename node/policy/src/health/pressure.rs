@@ -119,6 +119,15 @@ impl Thresholds {
     /// second another node is the better choice; ten seconds mean that the disk hangs.
     pub const COMMIT: Self = Self::known(500, 10_000, 1_000, 250);
 
+    /// These thresholds, raised so that `value` is at most medium. A further rise, by as much as lies between medium
+    /// and high, is still high.
+    #[must_use]
+    pub fn not_high_at(self, value: u64) -> Self {
+        let raise = value.saturating_sub(self.low_to_medium);
+        let medium_to_high = self.medium_to_high.saturating_add(raise);
+        Self { medium_to_high, high_to_medium: self.high_to_medium.saturating_add(raise).max(value), ..self }
+    }
+
     fn next(self, level: Level, value: u64) -> Level {
         let climbs = if value >= self.medium_to_high {
             Level::High
@@ -289,6 +298,13 @@ impl Pressure {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn memory_without_mail_is_never_high() {
+        assert_eq!(Thresholds::MEMORY.not_high_at(40), Thresholds::MEMORY);
+        let raised = Thresholds::MEMORY.not_high_at(80);
+        assert_eq!([70, 80, 83].map(|value| raised.next(Level::High, value)), [Level::Low, Level::Medium, Level::High]);
+    }
 
     fn walk(values: &[u64]) -> Vec<Level> {
         let (mut pressure, settings) = (Pressure::default(), PressureSettings::default());

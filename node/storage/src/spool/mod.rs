@@ -129,7 +129,7 @@ impl Spool {
         }
         let runs = Arc::new(runs.begin(dir, watermark.synced()));
         let (epoch, had_copies) = store.load_epoch()?;
-        let state = Arc::new(SpoolState::new(epoch, had_copies));
+        let state = Arc::new(SpoolState::new(epoch, had_copies, store.plan.memory));
         let (report, newest) = recovery::recover::recover(&store, &state.arrivals)?;
         let ids = Arc::new(db::id::IdSource::new(node_id, newest, posthouse_runtime::clock::now_ms()));
         state.copies.link_began.store(newest.map_or(0, |id| id.0), Ordering::Relaxed);
@@ -420,6 +420,19 @@ impl Spool {
         // Blocking: RocksDB may hold the lock that this needs while it reads the disk.
         let count = move || store.db.property_int_value(rocksdb::properties::BACKGROUND_ERRORS).ok().flatten();
         run_blocking(count).await.unwrap_or(0)
+    }
+
+    /// Empties the write buffers, and drops old messages from the cache.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn release_memory(&self) -> Result<(), SpoolError> {
+        let (store, state) = (Arc::clone(&self.store), Arc::clone(&self.state));
+        run_blocking(move || {
+            state.recent.evict_all_old();
+            store.flush_memtables()
+        })
+        .await
     }
 
     /// What the spool needs of its disk, to tell how full the disk is.

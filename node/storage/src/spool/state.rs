@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 use super::arrivals::Arrivals;
 use super::cluster_clock::ClusterClock;
 use super::copies::state::CopyState;
+use super::db::memory::MemoryPlan;
 use super::db::recent_cache::SharedRecentCache;
 use super::recovery::quarantine::QuarantineLock;
 use super::tracking::blocks::TrackingBlocks;
@@ -32,7 +33,7 @@ pub(super) struct SpoolState {
 
 impl SpoolState {
     /// `epoch` and `had_copies` are as the database has them.
-    pub(super) fn new(epoch: u64, had_copies: bool) -> Self {
+    pub(super) fn new(epoch: u64, had_copies: bool, memory: MemoryPlan) -> Self {
         let arrivals = Arc::new(Arrivals::default());
         Self {
             copies: Arc::new(CopyState::new(epoch, had_copies, Arc::clone(&arrivals))),
@@ -40,7 +41,7 @@ impl SpoolState {
             clock: ClusterClock::default(),
             retention: Retention::default(),
             quarantine: QuarantineLock::default(),
-            recent: SharedRecentCache::default(),
+            recent: SharedRecentCache::new(memory),
             abandoned: AbandonedChunks::default(),
             tracking_blocks: Mutex::default(),
             sums: Arc::default(),

@@ -19,6 +19,7 @@ mod relay;
 mod relay_matrix;
 mod replies;
 mod scripts;
+mod shortages;
 mod silent_connections;
 mod smuggling;
 mod tls;

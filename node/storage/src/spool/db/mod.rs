@@ -3,6 +3,7 @@
 pub(super) mod arrival;
 pub(super) mod failed_index;
 pub(super) mod id;
+pub(super) mod memory;
 pub(super) mod reader;
 pub(super) mod recent_cache;
 pub(super) mod record;

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use posthouse_runtime::system::small_in_simulation;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::memory::MemoryPlan;
 use crate::spool::{MessageId, MessageRecord};
 
-/// Size of the cache: about thirty thousand small messages, which hundreds of devices send within seconds.
+/// Full size of the cache: about thirty thousand small messages, which hundreds of devices send within seconds.
 const BYTES_MAX: usize = 96 * 1024 * 1024;
 /// What a message counts besides its content, for the record...
 const MESSAGE_BYTES: usize = 1024;
@@ -21,9 +22,11 @@ const RECIPIENT_BYTES: usize = 256;
 const AGE_MAX_MS: u64 = 10_000;
 /// Old messages evicted for each new one.
 const EVICTED_PER_INSERT: usize = 4;
+/// Messages evicted from the cache at a time. A commit waits for the lock meanwhile.
+const EVICTED_AT_ONCE: usize = 100;
 /// Full chunks of one message, 6 MiB. A larger message gets a file, and is read from disk.
 const MESSAGE_CHUNKS_MAX: usize = small_in_simulation(24, 5);
-/// Full chunks of all messages that are still arriving, 64 MiB.
+/// Full chunks of all messages that are still arriving, at most 64 MiB.
 const ARRIVING_CHUNKS_MAX: usize = small_in_simulation(256, 12);
 
 /// The content of a message in memory, shared with the frames that copy it.
@@ -85,10 +88,11 @@ impl ArrivingBody {
 }
 
 /// Recently committed messages, oldest first.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::spool) struct RecentCache {
     messages: BTreeMap<MessageId, CachedMessage>,
     bytes: usize,
+    bytes_max: usize,
 }
 
 #[derive(Debug)]
@@ -100,12 +104,16 @@ struct CachedMessage {
 }
 
 impl RecentCache {
+    fn new(bytes_max: usize) -> Self {
+        Self { messages: BTreeMap::new(), bytes: 0, bytes_max }
+    }
+
     /// Adds a message if there is room. `now_ms` is [`posthouse_runtime::clock::uptime_ms`].
     pub(in crate::spool) fn insert(&mut self, record: Arc<MessageRecord>, body: CachedBody, now_ms: u64) {
         let (id, kept) = (record.id, CachedMessage { record, body: Some(body), since_ms: now_ms });
         self.evict_old(now_ms, EVICTED_PER_INSERT);
         let size = kept.size();
-        while self.bytes + size > BYTES_MAX {
+        while self.bytes + size > self.bytes_max {
             if !self.evict_old(now_ms, 1) {
                 return;
             }
@@ -127,7 +135,7 @@ impl RecentCache {
 
     /// How full the cache is, in steps of 1/`steps`.
     pub(in crate::spool) fn fill_level(&self, steps: usize) -> usize {
-        self.bytes * steps / BYTES_MAX
+        self.bytes * steps / self.bytes_max
     }
 
     /// Takes the content of a message to send it. A later reader gets it from disk.
@@ -161,17 +169,21 @@ pub(in crate::spool) struct SharedRecentCache {
     arriving: Arc<Semaphore>,
 }
 
-impl Default for SharedRecentCache {
-    fn default() -> Self {
-        Self { messages: Mutex::default(), arriving: Arc::new(Semaphore::new(ARRIVING_CHUNKS_MAX)) }
-    }
-}
-
 impl SharedRecentCache {
+    pub(in crate::spool) fn new(memory: MemoryPlan) -> Self {
+        let messages = Mutex::new(RecentCache::new(memory.scale(BYTES_MAX)));
+        Self { messages, arriving: Arc::new(Semaphore::new(memory.scale(ARRIVING_CHUNKS_MAX))) }
+    }
+
+    /// Evicts the messages that are too old. Blocking.
+    pub(in crate::spool) fn evict_all_old(&self) {
+        while self.lock().evict_old(posthouse_runtime::clock::uptime_ms(), EVICTED_AT_ONCE) {}
+    }
+
     /// Leaves no room for arriving messages until the result is dropped.
     #[cfg(test)]
     pub(in crate::spool) fn take_all_room(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.arriving).try_acquire_many_owned(ARRIVING_CHUNKS_MAX as u32).ok()
+        Arc::clone(&self.arriving).try_acquire_many_owned(self.arriving.available_permits() as u32).ok()
     }
 
     pub(in crate::spool) fn lock(&self) -> MutexGuard<'_, RecentCache> {
@@ -194,7 +206,7 @@ mod tests {
 
     #[test]
     fn arriving_messages_are_kept_whole_or_not_at_all() {
-        let cache = SharedRecentCache::default();
+        let cache = SharedRecentCache::new(MemoryPlan::default());
         let arrive = |chunks: usize| {
             let mut arriving = ArrivingBody::default();
             (0..chunks as u32).for_each(|number| assert_eq!(arriving.keep(&cache, number, vec![7]), [7][..]));
@@ -211,7 +223,7 @@ mod tests {
 
     #[test]
     fn content_is_taken_once_and_the_record_stays() {
-        let (mut recent, id) = (RecentCache::default(), MessageId(7));
+        let (mut recent, id) = (RecentCache::new(BYTES_MAX), MessageId(7));
         let record =
             Arc::new(MessageRecord::new(id, (1, 1), new_message(&["a@x.example"]), BodyHasher::new().finish(1)));
         recent.insert(Arc::clone(&record), body(b"message".to_vec()), 0);
@@ -223,7 +235,7 @@ mod tests {
 
     #[test]
     fn held_messages_do_not_fill_the_cache() {
-        let mut recent = RecentCache::default();
+        let mut recent = RecentCache::new(BYTES_MAX);
         let insert = |recent: &mut RecentCache, number, now_ms| {
             let record = MessageRecord::new(
                 MessageId(number),
@@ -245,14 +257,14 @@ mod tests {
 
     #[test]
     fn each_recipient_counts_towards_the_size() {
-        let mut recent = RecentCache::default();
+        let mut recent = RecentCache::new(BYTES_MAX);
         let recipients = vec!["user@partner.example"; 1000];
         for number in 0..1000 {
             let record =
                 MessageRecord::new(MessageId(number), (1, 1), new_message(&recipients), BodyHasher::new().finish(1));
             recent.insert(Arc::new(record), body(vec![0; 100]), 0);
         }
-        assert_eq!((RecentCache::default().fill_level(24), recent.fill_level(24)), (0, 23));
+        assert_eq!((RecentCache::new(BYTES_MAX).fill_level(24), recent.fill_level(24)), (0, 23));
         let most = BYTES_MAX / (recipients.len() * RECIPIENT_BYTES);
         assert!((most * 9 / 10..=most).contains(&recent.messages.len()), "{}", recent.messages.len());
         for number in 0..1000 {

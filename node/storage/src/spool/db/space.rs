@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::memory::MemoryPlan;
 use super::store::{BODY, META, RETAINED, Store, TRACKING};
 use crate::disk;
 use crate::spool::SpoolError;
@@ -64,7 +65,7 @@ impl SpaceNeeds {
     }
 }
 
-/// The sizes that follow from the disk.
+/// The sizes that follow from the disk, and from the memory: the content of a log is in memtables too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::spool) struct SpacePlan {
     /// Free space, and what the spool already takes.
@@ -73,6 +74,7 @@ pub(in crate::spool) struct SpacePlan {
     tables: u64,
     /// Size of the disk.
     disk: u64,
+    pub(in crate::spool) memory: MemoryPlan,
 }
 
 impl SpacePlan {
@@ -86,12 +88,14 @@ impl SpacePlan {
                 tables = tables.saturating_add(length);
             }
         }
-        Self { usable: disk::free_bytes(dir).saturating_add(taken), tables, disk: disk::size_bytes(dir) }
+        let usable = disk::free_bytes(dir).saturating_add(taken);
+        Self { usable, tables, disk: disk::size_bytes(dir), memory: MemoryPlan::of_process() }
     }
 
     /// Size at which RocksDB begins the next log.
     pub(super) fn log_bytes(self) -> u64 {
-        (self.usable / LOG_PART).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
+        let by_memory = self.memory.scale(LOG_BYTES_MAX as usize) as u64;
+        (self.usable / LOG_PART).min(by_memory).max(LOG_BYTES_MIN)
     }
 
     /// Size of a memtable.
@@ -242,6 +246,15 @@ mod tests {
             let plan = SpacePlan { usable: usable_mib * MIB, ..SpacePlan::default() };
             assert_eq!((plan.log_bytes() / MIB, plan.reserve() / MIB), (log_mib, reserve_mib), "{usable_mib} MiB");
             assert!(plan.reserve() < plan.usable / 2);
+        }
+    }
+
+    #[test]
+    fn memtables_are_a_small_part_of_the_memory() {
+        for (limit_mib, memtable_mib) in [(64, 5), (256, 13), (512, 26), (1_536, 80), (64_000, 80)] {
+            let memory = MemoryPlan::within(limit_mib * MIB);
+            let plan = SpacePlan { usable: 100_000 * MIB, memory, ..SpacePlan::default() };
+            assert_eq!(plan.memtable_bytes() / MIB, memtable_mib, "{limit_mib} MiB");
         }
     }
 

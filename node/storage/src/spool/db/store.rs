@@ -8,12 +8,13 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use rocksdb::{
-    BlockBasedOptions, BoundColumnFamily, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, DBWithThreadMode,
-    IteratorMode, MultiThreaded, Options, ReadOptions, WriteBatch, WriteOptions,
+    BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
+    DBWithThreadMode, IteratorMode, MultiThreaded, Options, ReadOptions, WriteBatch, WriteOptions,
 };
 use tokio::time::Instant;
 
 use super::failed_index::FailedIndex;
+use super::memory::MemoryPlan;
 use super::space::{LastFree, MEMTABLE_BYTES_MAX, SpacePlan};
 use crate::disk;
 use crate::spool::{MessageId, MessageRecord, SpoolError};
@@ -35,6 +36,8 @@ pub(in crate::spool) const RETAINED: &str = "sent";
 const MIB: usize = 1024 * 1024;
 /// Memtables per column family, the one in use included.
 const MEMTABLES_MAX: i32 = 4;
+/// One cache for all column families. Without it, each would have its own of 32 MiB, whatever the limit of memory.
+const BLOCK_CACHE_BYTES: usize = 96 * MIB;
 /// Tracking is read in order, mostly by compaction, and each block is one read.
 const TRACKING_BLOCK_BYTES: usize = 32 * 1024;
 /// New tracking overlaps the newest table, so each compaction rewrites that table. RocksDB's default of 64 MiB would hold
@@ -126,7 +129,7 @@ impl Store {
         let compactions_allowed = plan.begins_with_compactions(dir);
         let options =
             database_options(disk::is_low_on_space(dir), plan).map_err(|error| open_error(dir, error.as_ref()))?;
-        let families = families_for(plan.memtable_bytes(), compactions_allowed);
+        let families = families_for(plan.memtable_bytes(), plan.memory, compactions_allowed);
         let db = Db::open_cf_descriptors(&options, dir, families).map_err(|error| open_error(dir, error.as_ref()))?;
         Ok(Self {
             db,
@@ -335,24 +338,30 @@ pub(in crate::spool) fn id_of(stored: &[u8]) -> Option<MessageId> {
 
 /// The column families, for a disk that is large enough.
 pub(in crate::spool) fn families() -> [ColumnFamilyDescriptor; 6] {
-    families_for(MEMTABLE_BYTES_MAX, true)
+    families_for(MEMTABLE_BYTES_MAX, MemoryPlan::of_process(), true)
 }
 
 /// The column families. Add new ones at the end: `repair` relies on the same numbers in every spool.
-fn families_for(memtable_bytes: u64, compactions_allowed: bool) -> [ColumnFamilyDescriptor; 6] {
+fn families_for(memtable_bytes: u64, memory: MemoryPlan, compactions_allowed: bool) -> [ColumnFamilyDescriptor; 6] {
     let memtable_bytes = usize::try_from(memtable_bytes).unwrap_or(usize::MAX);
     let family = |name, mut options: Options| {
         options.set_write_buffer_size(memtable_bytes);
         options.set_disable_auto_compactions(!compactions_allowed);
         ColumnFamilyDescriptor::new(name, options)
     };
+    let cache = Cache::new_lru_cache(memory.scale(BLOCK_CACHE_BYTES));
+    let cached = |mut options: Options, mut blocks: BlockBasedOptions| {
+        blocks.set_block_cache(&cache);
+        options.set_block_based_table_factory(&blocks);
+        options
+    };
     [
-        family(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, options_by_id()),
-        family(META, meta_options()),
+        family(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, cached(options_by_id(), BlockBasedOptions::default())),
+        family(META, cached(meta_options(), BlockBasedOptions::default())),
         family(BODY, body_options()),
-        family(TRACKING, tracking_options()),
-        family(QUARANTINE, Options::default()),
-        family(RETAINED, tracking_options()),
+        family(TRACKING, cached(tracking_options(), tracking_blocks())),
+        family(QUARANTINE, cached(Options::default(), BlockBasedOptions::default())),
+        family(RETAINED, cached(tracking_options(), tracking_blocks())),
     ]
 }
 
@@ -450,10 +459,13 @@ fn tracking_options() -> Options {
     // The newest files are soon rewritten.
     options.set_min_level_to_compress(1);
     options.set_target_file_size_base(TRACKING_TABLE_BYTES);
+    options
+}
+
+fn tracking_blocks() -> BlockBasedOptions {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_size(TRACKING_BLOCK_BYTES);
-    options.set_block_based_table_factory(&blocks);
-    options
+    blocks
 }
 
 #[cfg(test)]

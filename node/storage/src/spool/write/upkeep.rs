@@ -37,9 +37,6 @@ const BLOB_GC_AGE_CUTOFF: &str = "0.25";
 /// Tables deleted per round. Each costs a sync, and a stopping node waits for the round.
 const TABLES_PER_ROUND: usize = 500;
 
-/// Messages evicted from the cache at a time. A commit waits for the lock meanwhile.
-const EVICTED_AT_ONCE: usize = 100;
-
 /// Runs upkeep at intervals, or when `wanted` is notified, until the spool is closed.
 pub(in crate::spool) async fn run(
     store: Weak<Store>,
@@ -66,7 +63,7 @@ pub(in crate::spool) async fn run(
             if !is_wanted && since < INTERVAL && !(since >= SHORT_INTERVAL && can_relieve(&store)) {
                 return false;
             }
-            while state.recent.lock().evict_old(posthouse_runtime::clock::uptime_ms(), EVICTED_AT_ONCE) {}
+            state.recent.evict_all_old();
             let limits = TrackingLimits { bytes: limits.bytes.min(store.plan.tracking_bytes_max()), ..limits };
             if let Err(error) = prune_tracking(&store, posthouse_runtime::clock::now_ms(), limits) {
                 tracing::warn!(%error, "old message tracking was not deleted");
