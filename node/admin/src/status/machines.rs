@@ -11,6 +11,8 @@ use crate::risk_words::{count, mail_risk, start_node};
 
 /// How long `status` tells that the data of a node have gone back.
 const GONE_BACK_SHOWN_MS: i64 = 24 * 3600 * 1000;
+/// Machines that were restored together can notice it so much later than the first of them has caught up.
+const RESTORED_TOGETHER_MS: i64 = 10_000;
 
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     let mut risks: Vec<Warning> = no_node(survey).into_iter().collect();
@@ -76,8 +78,8 @@ pub(crate) fn gone_back(answers: &[Option<v1::MemberStatusReply>], voters: &[u64
     let names = found.iter().map(|answer| answer.name.as_str()).collect::<Vec<_>>().join(" and ");
     let warning = Warning::new(WarningKind::GoneBack, format!("the data of {names} have gone back in time"));
     let cause = format!("a snapshot or backup was restored, as noticed at {noticed}");
-    let gone_voters = found.iter().filter(|answer| voters.contains(&answer.id)).count();
-    if gone_voters * 2 <= voters.len() {
+    let gone_voters: Vec<_> = found.into_iter().filter(|answer| voters.contains(&answer.id)).collect();
+    if most_behind_at_once(&gone_voters) * 2 <= voters.len() {
         // A silent node may have gone back too.
         let have_all_answered = answers.iter().all(Option::is_some);
         let others = if have_all_answered { "; the other nodes have all changes" } else { "" };
@@ -86,6 +88,19 @@ pub(crate) fn gone_back(answers: &[Option<v1::MemberStatusReply>], voters: &[u64
     let cause =
         format!("{cause}. These are most voters: a change that no other node had is undone, also a withdrawn right");
     Some(warning.because(cause).remedy("compare, and repeat what is missing", command!("posthousectl history list")))
+}
+
+/// How many of these nodes have lacked changes at the same time. Ages are compared, because their clocks may differ.
+fn most_behind_at_once(answers: &[&v1::MemberStatusReply]) -> usize {
+    let ages_behind = answers.iter().filter_map(|answer| {
+        let age = |at_ms: i64| answer.clock_ms.saturating_sub(at_ms);
+        let ended = answer.caught_up_ms.map_or(i64::MIN, |at_ms| age(at_ms).saturating_sub(RESTORED_TOGETHER_MS));
+        let began = age(answer.gone_back_ms?);
+        Some(ended.min(began)..=began)
+    });
+    let periods: Vec<_> = ages_behind.collect();
+    let behind_at = |age: &i64| periods.iter().filter(|period| period.contains(age)).count();
+    periods.iter().map(|period| behind_at(period.end())).max().unwrap_or(0)
 }
 
 /// A warning, not a risk: the node works again.
@@ -147,6 +162,24 @@ fn quarantined(member: &v1::Member, answer: &v1::MemberStatusReply) -> Option<Wa
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_voters_that_were_behind_at_once_undo_changes() {
+        // In seconds. The clock of n2 is an hour ahead.
+        let may_be_undone = |n1_caught_up: Option<i64>, n2_gone_back: i64| {
+            let answer = |id, ahead: i64, gone_back: Option<i64>, caught_up: Option<i64>| {
+                let ms = |secs: i64| (secs + ahead) * 1000;
+                let (clock_ms, gone_back_ms, caught_up_ms) = (ms(900), gone_back.map(ms), caught_up.map(ms));
+                Some(v1::MemberStatusReply { id, clock_ms, gone_back_ms, caught_up_ms, ..Default::default() })
+            };
+            let n2 = answer(2, 3600, Some(n2_gone_back), Some(n2_gone_back + 2));
+            let answers = [answer(1, 0, Some(100), n1_caught_up), n2, answer(3, 0, None, None)];
+            gone_back(&answers, &[1, 2, 3]).is_some_and(|warning| warning.to_string().contains("most voters"))
+        };
+        assert!(!may_be_undone(Some(102), 300) && !may_be_undone(Some(102), 50));
+        assert!(may_be_undone(Some(102), 99) && may_be_undone(Some(102), 105));
+        assert!(may_be_undone(Some(400), 300) && may_be_undone(None, 300));
+    }
 
     #[test]
     fn quarantine_counts_messages_without_another_risk() {

@@ -87,6 +87,19 @@ impl MarkKeeper {
         self.raft.gone_back_ms()
     }
 
+    /// When the Raft store had all entries again after that, in Unix milliseconds.
+    #[must_use]
+    pub fn caught_up_ms(&self) -> Option<i64> {
+        self.raft.caught_up_ms()
+    }
+
+    /// Notes that the Raft store has all entries again. Blocking.
+    pub(crate) fn note_caught_up(&self, now_ms: i64) {
+        if let Err(error) = self.raft.note_caught_up(now_ms) {
+            tracing::debug!(%error, "the end of catching up could not be saved");
+        }
+    }
+
     /// Whether this member has just started again because its stores had gone back.
     #[must_use]
     pub fn follows_return(&self) -> bool {

@@ -9,6 +9,8 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use posthouse_proto::v1 as pb;
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::run_blocking;
 use tokio::time::Instant;
 
 use super::codec;
@@ -101,7 +103,11 @@ impl RaftHandle {
         if self.catch_up().take().is_some() {
             tracing::info!("this member has its lost log entries again and votes");
             let handle = self.clone();
-            self.inner.scope.spawn_until_ended(async move { handle.set_flag(MUST_CATCH_UP, false).await });
+            self.inner.scope.spawn_until_ended(async move {
+                let (noting, at_ms) = (handle.clone(), now_ms());
+                run_blocking(move || noting.calls().marks().note_caught_up(at_ms)).await;
+                handle.set_flag(MUST_CATCH_UP, false).await;
+            });
         }
     }
 }

@@ -576,6 +576,7 @@ impl RaftHandle {
             voters: status.voters,
             must_catch_up: self.must_catch_up(),
             gone_back_ms: self.calls().marks().gone_back_ms(),
+            caught_up_ms: self.calls().marks().caught_up_ms(),
         }
     }
 

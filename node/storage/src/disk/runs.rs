@@ -7,9 +7,9 @@
 //! A mark never exceeds what was synced, so a kill or a power cut takes none back.
 
 use std::io;
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use posthouse_runtime::durable_file::{self, Access};
 use serde::{Deserialize, Serialize};
@@ -43,7 +43,7 @@ impl Mark {
 }
 
 /// The content of the file. The field names are a storage format.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RunsFile {
     history: u64,
     /// The beginning of each run, the oldest first.
@@ -53,6 +53,8 @@ pub struct RunsFile {
     has_gone_back: bool,
     /// When that was last noticed, in Unix milliseconds.
     gone_back_ms: Option<i64>,
+    /// When it had again what it lacked then.
+    caught_up_ms: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -73,6 +75,7 @@ impl RunsFile {
             next_run: 1,
             has_gone_back: false,
             gone_back_ms: None,
+            caught_up_ms: None,
         };
         found.unwrap_or_else(new)
     }
@@ -95,6 +98,7 @@ impl RunsFile {
         file.runs.clear();
         file.has_gone_back = true;
         file.gone_back_ms = Some(now_ms);
+        file.caught_up_ms = None;
         file.write(dir)
     }
 
@@ -111,7 +115,8 @@ impl RunsFile {
         if let Err(error) = &written {
             tracing::warn!(%error, directory = %dir.display(), "this start cannot be recorded");
         }
-        Runs { file: self, is_recorded: written.is_ok(), follows_return, synced }
+        let caught_up_ms = self.caught_up_ms.map_or_else(OnceLock::new, OnceLock::from);
+        Runs { file: self, dir: dir.to_owned(), is_recorded: written.is_ok(), follows_return, caught_up_ms, synced }
     }
 
     fn write(&self, dir: &Path) -> io::Result<()> {
@@ -123,8 +128,10 @@ impl RunsFile {
 #[derive(Debug)]
 pub struct Runs {
     file: RunsFile,
+    dir: PathBuf,
     is_recorded: bool,
     follows_return: bool,
+    caught_up_ms: OnceLock<i64>,
     synced: Arc<AtomicU64>,
 }
 
@@ -162,6 +169,24 @@ impl Runs {
     #[must_use]
     pub fn gone_back_ms(&self) -> Option<i64> {
         self.file.gone_back_ms
+    }
+
+    /// When the database had again what it lacked then, in Unix milliseconds.
+    #[must_use]
+    pub fn caught_up_ms(&self) -> Option<i64> {
+        self.caught_up_ms.get().copied()
+    }
+
+    /// Notes that the database has caught up, the first time after it has gone back. Blocking.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn note_caught_up(&self, now_ms: i64) -> io::Result<()> {
+        if self.file.gone_back_ms.is_none() {
+            return Ok(());
+        }
+        let caught_up_ms = Some(*self.caught_up_ms.get_or_init(|| now_ms));
+        RunsFile { caught_up_ms, ..self.file.clone() }.write(&self.dir)
     }
 }
 

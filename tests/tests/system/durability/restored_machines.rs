@@ -141,6 +141,33 @@ fn one_restored_machine_catches_up_by_itself() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
+fn restores_one_after_the_other_undo_no_change() {
+    /// Nodes that notice a restore within ten seconds count as restored together.
+    const APART: Duration = Duration::from_secs(11);
+    let (mut cluster, _hop) = with_waiting(&Book::default(), 1);
+    take_snapshots(&cluster, &[0, 1]);
+    cluster.ctl.says("connector delete old --yes", 0, &[]);
+    std::thread::sleep(MARKED);
+
+    put_back(&mut cluster, &[0]);
+    until_status_says(&cluster, "the data of n1 have gone back in time");
+    until(START, "n1 has caught up", || {
+        cluster.procs[0].as_ref().unwrap().log_text().contains("has its lost log entries again").then_some(())
+    });
+    std::thread::sleep(APART);
+    // n1 remembers over a restart when it has caught up.
+    cluster.kill_node(0);
+    cluster.restart_node(0);
+    cluster.wait_healthy();
+
+    put_back(&mut cluster, &[1]);
+    let status = until_status_says(&cluster, "the data of n1 and n2 have gone back in time");
+    assert!(!status.contains("most voters"), "{status}");
+    until_status_says(&cluster, "the other nodes have all changes");
+}
+
+#[test]
 #[ignore = "extended: the simulation has it, and waits for marks take seconds"]
 fn the_third_machine_names_what_two_have_lost() {
     let (before, after) = (Book::default(), Book::default());
