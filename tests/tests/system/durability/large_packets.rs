@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use posthouse_tests::cluster::{Place, Stage};
-use posthouse_tests::faults::netns::{Lab, run};
+use posthouse_tests::faults::netns::{INTERFACE, Lab, run};
 use posthouse_tests::{Ability, Device, Outcome, Settled, TestCluster, needs, until};
 
 const HOSTS: [&str; 5] = ["n1", "n2", "n3", "front", "sink"];
@@ -21,7 +21,10 @@ fn copies_leave_a_node_that_large_packets_do_not_reach() {
     needs!(Ability::Networks);
     let mut lab = Lab::new();
     for name in HOSTS {
-        lab.host(name, &[address(name)]);
+        // With jumbo frames, the link below passes a TLS handshake. Otherwise the shadow would simply be silent.
+        let netns = lab.host(name, &[address(name)]);
+        run("ip", &["-n", &netns, "link", "set", INTERFACE, "mtu", "9000"]);
+        run("ip", &["-n", &lab.netns("switch"), "link", "set", &format!("port-{name}"), "mtu", "9000"]);
     }
     let device = address("sink").to_string();
     let cluster = TestCluster::start_on(&Stage {
@@ -38,17 +41,20 @@ fn copies_leave_a_node_that_large_packets_do_not_reach() {
     let primary = find(&settled).unwrap();
     let shadow = settled.shadow_of(primary);
 
+    let page = "scan scan\r\n".repeat(3000);
+    let device = Device::new(&device, cluster.nodes[primary].smtp);
+    let send = |id| cluster.at_devices(|| device.send_text(id, "anna@partner.example", &page));
+    let outcome = send("before");
+    assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
+
     let rules = format!(
         "add table ip faults; add chain ip faults input {{ type filter hook input priority 0; }}
-         add rule ip faults input ip saddr {} meta length > 1400 drop",
+         add rule ip faults input ip saddr {} meta length > 8500 drop",
         address(HOSTS[primary])
     );
     run("ip", &["netns", "exec", &lab.netns(HOSTS[shadow]), "nft", &rules]);
 
     // The first message may wait in vain for its copy.
-    let page = "scan scan\r\n".repeat(300);
-    let device = Device::new(&device, cluster.nodes[primary].smtp);
-    let send = |id| cluster.at_devices(|| device.send_text(id, "anna@partner.example", &page));
     send("first");
     let outcome = send("second");
     assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
