@@ -21,7 +21,7 @@ const IMPORTS: &[(&str, Layers)] = &[
             ("raft_times", &[]),
             ("config", &["raft_times"]),
             ("pki", &[]),
-            ("queue", &[]),
+            ("queue", &["member_calls", "tls"]),
             ("member_calls", &["pki"]),
             ("records", &["member_calls", "tls"]),
             ("health", &["accept"]),

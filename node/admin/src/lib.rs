@@ -49,6 +49,7 @@ pub use messages::recorded_ends::clear_quarantine;
 pub use problem::carried;
 pub use service::AdminService;
 pub use service::console::new_console;
+pub use setup::way_out::{StepBack, watch_way_out};
 pub use status::clocks::watch as watch_clocks;
 pub use status::copies::{CopyReport, watch_copies};
 pub use status::divergence::STATE_DIFFERS;

@@ -1,5 +1,8 @@
 //! Parts of warnings and remedies that several subjects and the status use.
 
+use std::time::Duration;
+
+use posthouse_client::words::span;
 use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
 use posthouse_proto::words::SingleCause;
 
@@ -74,4 +77,9 @@ pub(crate) fn dane_is_off(nodes: &str, servers: &str) -> Warning {
 /// Adds the cure for a next hop that refuses the name in `EHLO`.
 pub(crate) fn with_other_ehlo_name(warning: Warning, route: &str) -> Warning {
     warning.remedy("with a full host name in your domain", command!("posthousectl route set", route, "--fqdn NAME"))
+}
+
+/// In whole minutes, so that the words do not change each second.
+pub(crate) fn lasting(secs: u64) -> String {
+    span(Duration::from_secs(secs / 60 * 60))
 }

@@ -383,7 +383,8 @@ pub fn short_deadlines() -> Deadlines {
     Deadlines {
         connect: short,
         greeting: short,
-        greeting_with_alternative: short,
+        with_alternative: short,
+        hang: short,
         ehlo: short,
         mail: short,
         rcpt: short,

@@ -32,6 +32,8 @@ use rustls::sign::CertifiedKey;
 pub use connections::connect::{ConnectStage, NoConnection, NoOtherFamily, Probe};
 pub use connections::connection::{BodySource, Connection, NextTransaction, Sent, TlsFindings};
 pub use connections::deadlines::Deadlines;
+pub use connections::detour::OpenedElsewhere;
+pub use connections::hangs::{Hang, Hangs};
 pub use connections::health::NextHopHealth;
 pub use connections::send_log::{LoggedSession, SendEvent, WriteSendLog};
 pub use connections::tls::TlsConfigs;

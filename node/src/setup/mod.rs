@@ -77,5 +77,6 @@ async fn set_up(mut args: SetupArgs, report: &Report) -> Result<()> {
         return Ok(());
     }
     steps::verify(&plan, report).await?;
+    steps::report_way_out(&plan, &mut node, report).await?;
     caller::finish(&mut plan.machine, &mut node, report).await
 }

@@ -271,6 +271,32 @@ pub(super) async fn verify(plan: &Plan, report: &Report) -> Result<()> {
     Ok(())
 }
 
+/// Waits until a node that has joined has tried the routes and directories, and says what holds it back.
+pub(super) async fn report_way_out(plan: &Plan, node: &mut Process, report: &Report) -> Result<()> {
+    let name = &plan.machine.name;
+    let status = wait_for(2 * JOIN_TIMEOUT, async || {
+        let status = node.status().await?;
+        if status.members.iter().any(|member| member.name == *name && member.tests_routes) {
+            let cause = "its tests of the routes and directories have not ended";
+            return Err(Obstacle::new(format!("{name} gets no clients yet"), cause, "sudo posthousectl status").into());
+        }
+        Ok(status)
+    })
+    .await?;
+
+    let Some(own) = status.members.iter().find(|member| member.name == *name && member.steps_back) else {
+        return Ok(());
+    };
+    let object = format!("node/{name}");
+    let details = status.warning_details.iter().filter(|warning| warning.object == object);
+    details.for_each(|warning| report.warn(&warning.text));
+    report.warn(format!(
+        "{} gets clients by itself as soon as that is mended; its address is {}",
+        own.name, plan.machine.address
+    ));
+    Ok(())
+}
+
 async fn greeting(socket: SocketAddr) -> std::io::Result<[u8; 3]> {
     let mut stream = TcpStream::connect(socket).await?;
     let mut code = [0; 3];

@@ -8,6 +8,7 @@ pub mod mail_server;
 pub mod name_server;
 pub mod next_hop;
 pub mod openid_provider;
+pub mod picky_host;
 pub mod postfix;
 pub mod provider;
 pub mod scripted_host;

@@ -94,6 +94,8 @@ pub(crate) async fn survey(
             address: member.rpc_address.clone(),
             fqdn: member.fqdn.clone(),
             is_witness: member.is_witness(),
+            tests_routes: answered.mail.as_ref().is_some_and(|mail| mail.tests_routes),
+            steps_back: answered.mail.as_ref().is_some_and(|mail| mail.steps_back),
             ready: answered.ready,
             reason: if answer.is_some() { answered.reason } else { "does not answer".to_owned() },
             sessions: answered.sessions,

@@ -2,16 +2,15 @@
 //! a minute, or fails again and again, and none was delivered since.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use posthouse_client::words::span;
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::route::AddressSpace;
 use posthouse_proto::v1;
 use posthouse_smtp::mail::ReplyCode;
 use posthouse_smtp::smtp::client::FailedAttempt;
 
-use crate::risk_words::{count, listed, mail_risk, wait};
+use super::ways_out;
+use crate::risk_words::{count, lasting, listed, mail_risk, wait};
 use crate::status::failures;
 use crate::status::refused::{NEXT_HOP, REPLY_CHARS_MAX};
 use crate::status::risks::Survey;
@@ -49,8 +48,8 @@ pub(super) fn risks(survey: &Survey<'_>, causes: &[Warning], now_ms: i64) -> Vec
     let mut found: Vec<Warning> = survey.answered().filter_map(|(member, answer)| unknown(member, answer)).collect();
     for route in routes(survey) {
         let waits = route.waits(survey, causes, now_ms);
-        let late = if waits.is_empty() { route.is_late() } else { None };
-        found.extend(waits.into_iter().chain(route.fails()).chain(late));
+        let warnings = if waits.is_empty() { [route.is_late(), route.hangs()] } else { [None, None] };
+        found.extend(waits.into_iter().chain(route.fails()).chain(warnings.into_iter().flatten()));
     }
     found
 }
@@ -177,14 +176,18 @@ impl<'a> Route<'a> {
     fn without_known_cause(&self, affected: &[OnNode<'_>], secs: u64) -> Warning {
         let of_node = |one: &OnNode<'_>| if secs > 0 { one.flow.waiting } else { one.flow.refused_sender };
         let messages = affected.iter().map(of_node).sum();
-        let target = match self.smart_hosts() {
-            _ if self.name.is_empty() => "a route".to_owned(),
-            [] => "the mail servers of their domains".to_owned(),
-            hosts => hosts.join(", "),
-        };
         let with_error = affected.iter().filter(|one| !one.flow.error.is_empty());
         let error = with_error.max_by_key(|one| one.flow.error_ms).map(|one| in_a_few_words(&one.flow.error));
-        let mut cause = error.unwrap_or_else(|| "no attempt has ended; a silent next hop gets five minutes".to_owned());
+        // A connection that was set aside explains only its own message.
+        let hangs = affected.iter().filter_map(|one| one.flow.hang.as_ref());
+        let hang = hangs.filter(|hang| !hang.is_set_aside || error.is_none()).max_by_key(|hang| hang.secs);
+        let target = match (self.smart_hosts(), hang) {
+            _ if self.name.is_empty() => "a route".to_owned(),
+            ([], _) => "the mail servers of their domains".to_owned(),
+            (_, Some(hang)) => hang.next_hop.clone(),
+            (hosts, None) => hosts.join(", "),
+        };
+        let mut cause = hang.map(ways_out::in_words).or(error).unwrap_or_else(|| "no attempt has ended".to_owned());
         if !self.name.is_empty() {
             cause = format!("{cause}; route {}", self.name);
         }
@@ -292,6 +295,12 @@ impl<'a> Route<'a> {
         Some(warning.messages(messages).remedy("", command!("posthousectl queue shape")))
     }
 
+    fn hangs(&self) -> Option<Warning> {
+        let hangs = self.nodes.iter().filter_map(|one| Some((one.node, one.flow.hang.as_ref()?)));
+        let (node, hang) = hangs.max_by_key(|(_, hang)| hang.secs).filter(|_| !self.is_by_mx())?;
+        ways_out::of_hang(self.name, node, hang)
+    }
+
     fn smart_hosts(&self) -> &'a [String] {
         self.nodes.iter().map(|one| one.flow.smart_hosts.as_slice()).find(|hosts| !hosts.is_empty()).unwrap_or(&[])
     }
@@ -315,9 +324,4 @@ fn in_a_few_words(error: &str) -> String {
 
 fn secs_since(at_ms: i64, now_ms: i64) -> u64 {
     u64::try_from(now_ms.saturating_sub(at_ms) / 1000).unwrap_or(0)
-}
-
-/// In whole minutes, so that the words do not change each second.
-fn lasting(secs: u64) -> String {
-    span(Duration::from_secs(secs / 60 * 60))
 }

@@ -12,6 +12,7 @@ mod readiness;
 mod sites;
 #[cfg(test)]
 mod tests;
+mod ways_out;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,6 +75,7 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     causes.retain(|cause| !is_planned_takeover(&survey, &stopped, cause));
     let verdict = judge(&survey, causes, now_ms());
     let mut warnings = readiness::warnings(&survey);
+    warnings.extend(ways_out::detours(&survey));
     warnings.extend(of_members);
     warnings.extend(sites::misplaced_copies(&survey, &stopped));
     warnings.extend(failover::warnings(&status));

@@ -22,7 +22,7 @@ use posthouse_policy::credential::{VERIFY_CACHE_ENTRIES, VerifyCache};
 use posthouse_runtime::shutdown::Scope;
 pub use schema::Group;
 pub use servers::ServerHealth;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use crate::counts::Counts;
@@ -54,6 +54,8 @@ struct Shared {
     proposed: Mutex<HashMap<String, Instant>>,
     binds: [Semaphore; BIND_LOCKS],
     hashes: Semaphore,
+    /// Whether each server has been tried since the start.
+    has_tried: watch::Sender<bool>,
 }
 
 impl Directories {
@@ -83,6 +85,7 @@ impl Directories {
             proposed: Mutex::default(),
             binds: std::array::from_fn(|_| Semaphore::new(1)),
             hashes: Semaphore::new(HASHES_MAX),
+            has_tried: watch::Sender::new(false),
         }));
         scope.spawn_until_ended(directories.clone().keep_up());
         directories

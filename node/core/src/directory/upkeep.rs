@@ -61,6 +61,14 @@ impl Directories {
                     tracing::warn!(directory = %directory.name, %error, "the cached accounts could not be read");
                 }
             }
+            self.0.has_tried.send_replace(true);
+        }
+    }
+
+    /// Waits until this node has logged in to each server once, or has failed to.
+    pub async fn first_tries(&self) {
+        if !self.0.raft.current_view().state.directories.is_empty() {
+            _ = self.0.has_tried.subscribe().wait_for(|has_tried| *has_tried).await;
         }
     }
 

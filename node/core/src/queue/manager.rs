@@ -13,6 +13,7 @@ use posthouse_storage::spool::{Arrival, MessageId, Spool};
 
 use super::attempt::new_sender::{Rewrites, have_other_rewrites};
 use super::attempt::worker;
+use super::detour::scout;
 use super::flow::census;
 use super::handle::QueueHandle;
 use super::index::QueueIndex;
@@ -39,6 +40,7 @@ impl QueueManager {
         scope.spawn_until_ended(kept::run(Arc::clone(&shared)));
         scope.spawn_until_ended(tls_reports::run(Arc::clone(&shared)));
         scope.spawn_until_ended(census::run(Arc::clone(&shared)));
+        scope.spawn_until_ended(scout::run(Arc::clone(&shared), scope.clone()));
         QueueHandle::new(shared)
     }
 }
@@ -124,6 +126,7 @@ impl Dispatcher {
             self.shared.deps.outbound.health.forget();
             self.shared.deps.outbound.learned.forget_moved(&self.view.state, &newest.state);
             self.shared.idle.clear();
+            self.call_off_changed_routes(&newest);
             index.change_routes(now, &|message| route(&self.view, message), &|message| route(&newest, message));
             self.retry_wait_max_ms = retry_wait_max_ms(&self.shared.deps.settings, &newest);
         }
@@ -137,6 +140,18 @@ impl Dispatcher {
         self.rules_until_ms = rules.until_ms();
         if rules != *index.rules() {
             index.change_rules(rules, now);
+        }
+    }
+
+    /// Attempts that wait for a next hop under an old route must not delay mail under the new route.
+    fn call_off_changed_routes(&self, newest: &StateView) {
+        // A refresh token is replaced by itself.
+        let way = |route: &SendConnector| SendConnector { auth: None, ..route.clone() };
+        for (name, old) in self.view.state.routes.iter() {
+            if newest.state.routes.get(name).is_none_or(|new| way(&new.value) != way(&old.value)) {
+                self.shared.deps.outbound.health.hangs.call_off(name);
+                self.shared.detours.with(|ways| ways.forget_route(name));
+            }
         }
     }
 

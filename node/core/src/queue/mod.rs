@@ -3,6 +3,7 @@
 //! start.
 
 mod attempt;
+mod detour;
 mod flow;
 mod handle;
 mod index;
@@ -24,6 +25,7 @@ use posthouse_storage::spool::{CopyMark, SpoolError};
 use tokio::sync::watch;
 
 pub use attempt::dkim_keys::{DkimKeys, OpenDkimKey};
+pub use detour::tunnel::DetourService;
 pub use handle::{QueueHandle, WeakQueueHandle};
 pub use manager::QueueManager;
 pub use operator::changes::Run;

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use super::attempt::fence::FinalSteps;
 use super::attempt::idle_connections::IdleConnections;
 use super::attempt::workload::Workload;
+use super::detour::Detours;
 use super::flow::Flows;
 use super::index::{Job, QueueIndex};
 use super::results::delivery_times::DeliveryTimes;
@@ -47,6 +48,7 @@ pub(super) struct QueueShared {
     pub(super) delivered: DeliveredCounters,
     pub(super) times: DeliveryTimes,
     pub(super) flows: Flows,
+    pub(super) detours: Detours,
     pub(super) other_clocks: Mutex<OtherClocks>,
 }
 
@@ -79,6 +81,7 @@ impl QueueShared {
             },
             times: DeliveryTimes::new(),
             flows: Flows::new(),
+            detours: Detours::default(),
             other_clocks: Mutex::default(),
         }
     }

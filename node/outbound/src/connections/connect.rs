@@ -2,6 +2,7 @@
 //! failed lately. Collects every error for the reply to the sender.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
@@ -11,6 +12,7 @@ use posthouse_smtp::smtp::client::{ClientAuth, ClientLogin, ClientToken, FailedA
 use tokio::time::{Instant, timeout_at};
 
 use super::connection::Connection;
+use super::hangs::{Watch, Way};
 use super::health::HopVerdict;
 use super::open::{ConnectOptions, OpenError};
 use super::send_log::LoggedSession;
@@ -40,6 +42,8 @@ pub struct NoConnection {
     pub busy: bool,
     /// The furthest stage at which a next hop failed.
     pub stage: ConnectStage,
+    /// The search has ended early, because the mail has a better way now.
+    pub is_called_off: bool,
 }
 
 /// The stages before a message can be sent, in their order.
@@ -106,9 +110,17 @@ struct Search {
     stage: ConnectStage,
     errors: Vec<Unreachable>,
     busy: bool,
-    /// The first next hop that did not connect or greet within the shorter timeout.
+    /// The first next hop that got less time than it needed.
     slow: Option<NextHop>,
+    mx_domain: Option<Domain>,
+    is_called_off: bool,
     tls: TlsContext,
+}
+
+impl Search {
+    fn is_over(&self) -> bool {
+        self.tried >= CONNECTS_MAX || self.is_called_off
+    }
 }
 
 impl Outbound {
@@ -160,20 +172,25 @@ impl Outbound {
             NoConnection { stage: ConnectStage::Token, ..no_login(next_hop, local_error(7, 0, why)) }
         })?;
         let (groups, tls) = tokio::join!(self.groups(route, mx_domain), tls);
-        let mut search = Search { tls, ..Search::default() };
+        let mut search = Search { tls, mx_domain: mx_domain.cloned(), ..Search::default() };
         let groups = groups.unwrap_or_else(|unusable| {
             search.errors.push(unusable);
             Vec::new()
         });
         // Next hops that failed before are postponed when only the last try is left.
         let mut postponed: Vec<(Instant, NextHop)> = Vec::new();
+        let mut avoided = Vec::new();
         let mut groups = groups.into_iter().peekable();
         'groups: while let Some(group) = groups.next() {
             let Some(mut hops) = self.usable_hops(route, &group, &mut search.errors).await else { break };
             hops.retain(|hop| !deferred_by.contains(&hop.addr));
             for (index, hop) in hops.iter().enumerate() {
-                if search.tried == CONNECTS_MAX {
+                if search.is_over() {
                     break 'groups;
+                }
+                if !self.health.hangs.takes_turn(&route.name, hop.addr, Instant::now()) {
+                    avoided.push(hop.clone());
+                    continue;
                 }
                 if search.tried + 1 == CONNECTS_MAX
                     && let Some(failed_at) = self.health.failed_at(&route.name, hop.addr, Instant::now())
@@ -192,7 +209,7 @@ impl Outbound {
         }
         postponed.sort_by_key(|(failed_at, _)| *failed_at);
         for (index, (_, hop)) in postponed.iter().enumerate() {
-            if search.tried == CONNECTS_MAX {
+            if search.is_over() {
                 break;
             }
             let alternative = self.alternative(route, hop, &[], index + 1 < postponed.len());
@@ -200,15 +217,19 @@ impl Outbound {
                 return Ok(connection);
             }
         }
+        if let Some(connection) = self.try_avoided(route, &avoided, &mut search).await {
+            return Ok(connection);
+        }
         // No alternative was left: give the slow next hop the full timeout. Only one message waits for it at a time.
-        if let Some(hop) = search.slow.take().filter(|_| !search.busy && deferred_by.is_empty())
+        if let Some(hop) =
+            search.slow.take().filter(|_| !search.busy && !search.is_called_off && deferred_by.is_empty())
             && !self.health.is_connecting(&route.name, hop.addr)
             && self.refused_login(route, &hop).is_none()
             && let Ok(connection) = self.open_hop(route, &hop, Alternative::Nothing, &mut search).await
         {
             return Ok(connection);
         }
-        let Search { errors, busy, stage, .. } = search;
+        let Search { errors, busy, stage, is_called_off, .. } = search;
         let next_hop = errors.iter().map(|one| one.label.as_str()).collect::<Vec<_>>().join(", ");
         let cause = resolve::quotable(&errors).cloned();
         let is_login = |one: &Unreachable| one.reply.fault == Some(ConnectFault::Login);
@@ -222,7 +243,21 @@ impl Outbound {
         if let Some(advice) = self.tls.advice(route, &faults) {
             reply = Reply::new(451, reply.enhanced, FailedAttempt::write_advice(&reply.reason(), &advice));
         }
-        Err(NoConnection { next_hop, reply, cause, busy, stage })
+        Err(NoConnection { next_hop, reply, cause, busy, stage, is_called_off })
+    }
+
+    /// Tries the next hops that take no mail, when no other is left.
+    async fn try_avoided(&self, route: &SendConnector, hops: &[NextHop], search: &mut Search) -> Option<Connection> {
+        for hop in hops {
+            // A next hop that is only busy is the better way.
+            if search.is_over() || search.busy {
+                break;
+            }
+            if let Some(connection) = self.try_hop(route, hop, Alternative::Nothing, search).await {
+                return Some(connection);
+            }
+        }
+        None
     }
 
     /// `later` follow `hop` in its group. `has_more`: other next hops follow these.
@@ -255,7 +290,8 @@ impl Outbound {
         if hops.is_empty() {
             return Err(NoOtherFamily::Absent);
         }
-        let mut search = Search { tls: self.tls_context(route, mx_domain, demand, false).await, ..Search::default() };
+        let tls = self.tls_context(route, mx_domain, demand, false).await;
+        let mut search = Search { tls, mx_domain: mx_domain.cloned(), ..Search::default() };
         for hop in &hops {
             let connection = self.try_hop(route, hop, Alternative::OtherFamily, &mut search).await;
             if let Some(open) = connection.filter(Connection::is_open) {
@@ -292,6 +328,24 @@ impl Outbound {
         self.tokens.retry_now(&route.name);
         self.health.forget_route(&route.name);
         self.find_connection(route, mx_domain, &[], self.tls_context(route, mx_domain, None, true)).await
+    }
+
+    /// As [`Outbound::connect`], also to next hops that are skipped now. For a route that works on another node, so that
+    /// its secret is known to be right.
+    ///
+    /// # Errors
+    /// As [`Outbound::connect`].
+    ///
+    /// # Cancel safety
+    /// As [`Outbound::connect`].
+    pub async fn connect_despite_failures(
+        &self,
+        route: &SendConnector,
+        mx_domain: Option<&Domain>,
+    ) -> Result<Connection, NoConnection> {
+        self.tokens.retry_now(&route.name);
+        self.health.end_skips(&route.name, Instant::now());
+        self.connect(route, mx_domain).await
     }
 
     /// Finds out where `route` would send a message, without connecting.
@@ -375,11 +429,24 @@ impl Outbound {
         search: &mut Search,
     ) -> Option<Connection> {
         let _turn = match self.health.logins.of(route, hop) {
-            Some(login) => login.take_turn().await,
+            Some(login) => {
+                let way = Way { route, mx_domain: None, hop, is_detour: false, has_alternative: false };
+                let waiting = self.health.hangs.watch(&way, self.deadlines);
+                let turn = login.take_turn().await;
+                search.is_called_off |= waiting.is_called_off();
+                turn
+            }
             None => None,
         };
+        if search.is_called_off {
+            return None;
+        }
         let verdict = match self.refused_login(route, hop) {
             Some(reply) => HopVerdict::Skip(reply),
+            None if self.health.hangs.is_full(route, hop.addr, Instant::now()) => {
+                search.busy |= !self.health.hangs.is_avoided(&route.name, hop.addr, Instant::now());
+                HopVerdict::Skip(local_error(4, 5, "earlier messages occupy all connections of the route".to_owned()))
+            }
             None => self.health.check(&route.name, hop.addr, Instant::now()),
         };
         let reply = match verdict {
@@ -405,7 +472,10 @@ impl Outbound {
     ) -> Result<Connection, Reply> {
         let mut ticket = self.health.begin_connection(&route.name, hop.addr, Instant::now());
         let login = self.health.logins.of(route, hop);
-        let error = match self.open(route, hop, alternative, &search.tls).await {
+        let (mx_domain, has_alternative) = (search.mx_domain.as_ref(), alternative != Alternative::Nothing);
+        let way = Way { route, mx_domain, hop, is_detour: false, has_alternative };
+        let watch = self.health.hangs.watch(&way, self.deadlines_with(alternative));
+        let error = match self.open(&way, alternative, &search.tls, &watch).await {
             Ok(mut connection) => {
                 if let Some(login) = &login {
                     login.accepted();
@@ -418,12 +488,17 @@ impl Outbound {
             Err(error) => error,
         };
         search.stage = search.stage.max(ConnectStage::of(&error));
+        if watch.is_called_off() {
+            // It says nothing about the route as it is now.
+            search.is_called_off = true;
+            return Err(error.into_reply());
+        }
         // An address without a network route costs no time: a machine without IPv6 knows at once.
         search.tried += usize::from(!matches!(error, OpenError::NoNetworkRoute(_)));
         let had_less_time = match error {
             OpenError::ConnectTimeout(_) => self.deadlines_with(alternative).connect < self.deadlines.connect,
             OpenError::NoGreeting(_) => self.deadlines_with(alternative).greeting < self.deadlines.greeting,
-            _ => false,
+            _ => watch.has_given_up(),
         };
         if had_less_time && search.slow.is_none() {
             search.slow = Some(hop.clone());
@@ -452,7 +527,7 @@ impl Outbound {
     fn deadlines_with(&self, alternative: Alternative) -> Deadlines {
         let mut deadlines = self.deadlines;
         if alternative != Alternative::Nothing {
-            deadlines.greeting = deadlines.greeting.min(deadlines.greeting_with_alternative);
+            deadlines.greeting = deadlines.greeting.min(deadlines.with_alternative);
         }
         if alternative == Alternative::OtherFamily {
             deadlines.connect = deadlines.connect.min(FAMILY_CONNECT_TIMEOUT);
@@ -462,15 +537,15 @@ impl Outbound {
 
     async fn open(
         &self,
-        route: &SendConnector,
-        hop: &NextHop,
+        &Way { route, hop, .. }: &Way<'_>,
         alternative: Alternative,
         context: &TlsContext,
+        watch: &Arc<Watch>,
     ) -> Result<Connection, OpenError> {
         let deadlines = self.deadlines_with(alternative);
         let plan = self.tls_plan(route, hop, context).await?;
         if route.is_tls_on_connect(hop.addr.port()) {
-            match self.log_in(route, hop, TlsUse::OnConnect, deadlines, &plan).await {
+            match self.log_in(route, hop, TlsUse::OnConnect, deadlines, &plan, watch).await {
                 // The port is only a hint: Exchange expects STARTTLS on its port 465.
                 Err(OpenError::ClearGreeting(_)) if route.tls_on_connect.is_none() => {
                     tracing::debug!(next_hop = hop.label(), "next hop greeted before TLS, trying STARTTLS");
@@ -483,14 +558,14 @@ impl Outbound {
             SendTls::Opportunistic => TlsUse::Opportunistic,
             SendTls::Required | SendTls::Verified => TlsUse::Required,
         };
-        let opened = match self.log_in(route, hop, tls, deadlines, &plan).await {
+        let opened = match self.log_in(route, hop, tls, deadlines, &plan, watch).await {
             // RFC 7435 §3: where TLS is optional, clear text is better than nothing. On a new connection, since the
             // state of the old one is unknown. Not if the route has a client certificate, which clear text cannot show.
             Err(OpenError::Handshake(reply))
                 if tls == TlsUse::Opportunistic && route.tls_certificate_name.is_none() =>
             {
                 tracing::debug!(next_hop = hop.label(), %reply, "falling back to clear text");
-                let opened = self.log_in(route, hop, TlsUse::Off, deadlines, &plan).await;
+                let opened = self.log_in(route, hop, TlsUse::Off, deadlines, &plan, watch).await;
                 // Many servers offer no login in clear text. The cause is the handshake, so the reply names both.
                 let opened = opened.map_err(|error| match error {
                     OpenError::Other(why) => OpenError::Other(join_replies(&reply, &why)),
@@ -513,9 +588,10 @@ impl Outbound {
         tls: TlsUse,
         deadlines: Deadlines,
         plan: &TlsPlan,
+        watch: &Arc<Watch>,
     ) -> Result<Connection, OpenError> {
         let token = self.token(route).await.map_err(|why| OpenError::Other(local_error(7, 0, why)))?;
-        let options = self.connect_options(route, hop, tls, token.as_ref(), plan).map_err(OpenError::Other)?;
+        let options = self.connect_options(route, hop, tls, token.as_ref(), plan, watch).map_err(OpenError::Other)?;
         let mut opened = Connection::open(hop, options, deadlines).await;
         let Some(mut token) = token else { return opened };
         let is_refused = matches!(opened, Err(OpenError::Login { is_permanent: true, .. }));
@@ -525,7 +601,7 @@ impl Outbound {
             && let Ok(Some(newer)) = self.token(route).await
         {
             token = newer;
-            let options = self.connect_options(route, hop, tls, Some(&token), plan).map_err(OpenError::Other)?;
+            let options = self.connect_options(route, hop, tls, Some(&token), plan, watch).map_err(OpenError::Other)?;
             opened = Connection::open(hop, options, deadlines).await;
         }
         let mut connection = opened?;
@@ -550,6 +626,7 @@ impl Outbound {
         tls: TlsUse,
         token: Option<&Token>,
         plan: &TlsPlan,
+        watch: &Arc<Watch>,
     ) -> Result<ConnectOptions, Reply> {
         let certificate = match tls {
             TlsUse::Off => None,
@@ -580,6 +657,7 @@ impl Outbound {
         };
         Ok(ConnectOptions {
             log: LoggedSession::of(self.send_log.get(), route, hop.addr),
+            watch: Arc::clone(watch),
             auth,
             helo: route.fqdn.clone().unwrap_or_else(|| self.fqdn.clone()),
             source: route.source_for(hop.addr.ip()),
@@ -602,7 +680,7 @@ fn join_replies(tls: &Reply, clear: &Reply) -> Reply {
 fn no_login(next_hop: String, reply: Reply) -> NoConnection {
     let quoted = local_error(7, 0, "the relay cannot log in to its smart host".to_owned());
     let cause = Some(Unreachable { label: next_hop.clone(), reply: quoted, lasting: false });
-    NoConnection { next_hop, reply, cause, busy: false, stage: ConnectStage::Login }
+    NoConnection { next_hop, reply, cause, busy: false, stage: ConnectStage::Login, is_called_off: false }
 }
 
 /// A temporary error of this node's configuration.

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use posthouse_runtime::system::TcpStream;
 use posthouse_smtp::mail::{EnhancedCode, Reply, TlsDemand};
 use posthouse_smtp::smtp::client::{Action, Client, Extensions, Outcome, Phase, Transaction};
 use tokio::io::{AsyncRead as _, AsyncReadExt, AsyncWrite as _, AsyncWriteExt, ReadBuf};
-use tokio::time::{Instant, Sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 use super::counts::ConnectionTicket;
+use super::hangs::{Verdict, Wait, Watch};
 use super::open::describe;
 use super::send_log::{LoggedSession, SendEvent};
 use super::stream::Stream;
@@ -26,6 +26,9 @@ use crate::resolve::NextHop;
 const READ_BYTES: usize = 4 * 1024;
 /// After a failed write, how long to wait for a reply that the next hop sent before it closed the connection.
 const FINAL_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The kernel takes further mail data when a third of its buffer is free. So the rest of a message needs about so many
+/// times the longest of these pauses.
+const BUFFERED_PAUSES: u32 = 4;
 
 /// Provides the bytes of a message.
 pub trait BodySource: Send {
@@ -47,6 +50,9 @@ pub trait NextTransaction: Send {
     /// hop `offers`. The caller must send it next: with [`Connection::send_next`], or on another connection if this one
     /// breaks.
     fn next(&mut self, offers: &Extensions, messages: u32) -> Option<Transaction>;
+
+    /// The current message hangs. The next message is not sent on this connection, and must not wait for it.
+    fn take_back(&mut self);
 }
 
 /// No message follows.
@@ -54,6 +60,8 @@ impl NextTransaction for () {
     fn next(&mut self, _: &Extensions, _: u32) -> Option<Transaction> {
         None
     }
+
+    fn take_back(&mut self) {}
 }
 
 /// The result of sending a message.
@@ -77,8 +85,21 @@ pub struct Connection {
     /// Recipients of the transaction that was announced behind the last message.
     announced: Option<usize>,
     buffer: Box<[u8]>,
-    /// The deadline for a reply.
+    /// The next look at a reply that has not come.
     timer: Pin<Box<Sleep>>,
+    /// The reply that is awaited, by phase and number, and its deadline. It is one deadline, in however many pieces the
+    /// reply comes.
+    awaited: Option<((Phase, u64), Instant)>,
+    /// When the connection or its message began, or the next hop last took a recipient or mail data.
+    progress_at: Instant,
+    /// The longest time for which the next hop took no mail data of this message, and then went on.
+    longest_pause: Duration,
+    /// How long it took to open. That counts for the first message.
+    pub(super) opening: Duration,
+    is_patient: bool,
+    pub(super) watch: Arc<Watch>,
+    /// The node that has the socket, unless that is this node.
+    pub(super) through: Option<String>,
     /// Counts this connection while it is open.
     ticket: Option<ConnectionTicket>,
     /// When the access token of its login ends. Providers ask that sessions end before.
@@ -111,14 +132,16 @@ pub(crate) enum Event {
     /// Derive the SCRAM key with this salt and number of iterations.
     Derive(Vec<u8>, u32),
     NeedBody,
+    /// It still waits, and is to be driven again.
+    Hangs,
     Finished(Sent),
     Closed(Option<Reply>),
 }
 
 impl Connection {
-    pub(crate) fn new(stream: TcpStream, client: Client, hop: &NextHop, deadlines: Deadlines) -> Self {
+    pub(crate) fn new(stream: Stream, client: Client, hop: &NextHop, deadlines: Deadlines, watch: Arc<Watch>) -> Self {
         Self {
-            stream: Stream::Plain(stream),
+            stream,
             client,
             deadlines,
             next_hop: hop.label(),
@@ -127,7 +150,14 @@ impl Connection {
             closed: false,
             announced: None,
             buffer: vec![0; READ_BYTES].into_boxed_slice(),
-            timer: Box::pin(sleep_until(Instant::now())),
+            timer: Box::pin(sleep_until(Instant::now() + watch.interval())),
+            awaited: None,
+            progress_at: Instant::now(),
+            longest_pause: Duration::ZERO,
+            opening: Duration::ZERO,
+            is_patient: false,
+            watch,
+            through: None,
             ticket: None,
             login_ends: None,
             tls_demand: None,
@@ -220,6 +250,17 @@ impl Connection {
         !self.closed && self.client.phase() == Phase::Ready
     }
 
+    /// Whether the next message gets the full timeouts, although another smart host could take it.
+    pub fn set_patient(&mut self, is_patient: bool) {
+        self.is_patient = is_patient;
+    }
+
+    /// Whether it has left its last message because of [`Hangs::call_off`](crate::Hangs::call_off).
+    #[must_use]
+    pub fn was_called_off(&self) -> bool {
+        self.closed && self.watch.has_given_up() && self.watch.is_called_off()
+    }
+
     /// Whether the next message was announced already: [`Connection::send_next`] sends it.
     #[must_use]
     pub fn has_announced(&self) -> bool {
@@ -280,7 +321,10 @@ impl Connection {
         body: &mut impl BodySource,
         following: &mut (impl NextTransaction + ?Sized),
     ) -> Sent {
+        self.progress_at = Instant::now() - std::mem::take(&mut self.opening);
         self.messages += 1;
+        self.longest_pause = Duration::ZERO;
+        self.awaited = None;
         loop {
             match self.drive().await {
                 Event::Finished(sent) => {
@@ -289,7 +333,13 @@ impl Connection {
                     if let Some(own) = sent.outcomes.first().map(Outcome::reply).filter(|reply| !reply.is_received) {
                         self.note(|| own.reason());
                     }
+                    self.note_end(&sent);
                     return sent;
+                }
+                Event::Hangs => {
+                    // An announced transaction stays open, so the connection takes no further message.
+                    self.announced = None;
+                    following.take_back();
                 }
                 Event::NeedBody => self.send_body(body, following).await,
                 Event::Ready | Event::StartTls | Event::Derive(..) => {}
@@ -300,6 +350,18 @@ impl Connection {
                 }
             }
         }
+    }
+
+    fn note_end(&self, sent: &Sent) {
+        let is_delivered = sent.outcomes.iter().any(|outcome| matches!(outcome, Outcome::Delivered { .. }));
+        // A next hop may close a connection that has been idle.
+        let was_stale = sent.unanswered && self.messages > 1;
+        let is_broken = !was_stale && sent.outcomes.iter().any(Outcome::is_broken);
+        self.watch.ended(is_delivered, is_broken, self.progress_at, Instant::now());
+    }
+
+    pub(super) fn wait_in(&self, phase: Phase) -> Wait {
+        Wait { phase: Some(phase), since: self.progress_at, is_patient: self.is_patient }
     }
 
     /// Waits until the next hop closes the idle connection. Anything that it sends ends the connection too.
@@ -318,7 +380,7 @@ impl Connection {
         let quit = async {
             if self.is_idle() {
                 self.client.quit();
-                self.drive().await;
+                while matches!(self.drive().await, Event::Hangs) {}
             }
             if !self.closed {
                 let _ = self.stream.shutdown().await;
@@ -329,8 +391,6 @@ impl Connection {
 
     /// Sends and reads for the client until it needs something from the caller.
     pub(crate) async fn drive(&mut self) -> Event {
-        // One deadline for each reply, in however many pieces it comes.
-        let mut awaited = None;
         loop {
             self.log_dialogue();
             while let Some(action) = self.client.poll_action() {
@@ -351,17 +411,32 @@ impl Connection {
                 self.closed = true;
                 return Event::Closed(None);
             }
-            let reply = (self.client.phase(), self.client.heard());
-            let until = match awaited {
-                Some((same, until)) if same == reply => until,
-                _ => Instant::now() + self.deadlines.of(reply.0),
-            };
-            awaited = Some((reply, until));
-            self.read(until).await;
+            let until = self.deadline_of_reply();
+            if self.read(until).await == Verdict::Hangs {
+                return Event::Hangs;
+            }
         }
     }
 
-    async fn read(&mut self, until: Instant) {
+    fn deadline_of_reply(&mut self) -> Instant {
+        let reply = (self.client.phase(), self.client.heard());
+        let before = match self.awaited {
+            Some((same, until)) if same == reply => return until,
+            Some(((phase, _), _)) => Some(phase),
+            None => None,
+        };
+        let now = Instant::now();
+        // A long list of recipients takes its time.
+        if before == Some(Phase::Rcpt) && reply.0 == Phase::Rcpt {
+            self.progress_at = now;
+        }
+        let until = now + self.deadlines.of(reply.0);
+        self.awaited = Some((reply, until));
+        until
+    }
+
+    /// Reads once, or returns when the watch has looked at the wait.
+    async fn read(&mut self, until: Instant) -> Verdict {
         let Self { stream, buffer, timer, .. } = self;
         // Replies come within milliseconds and deadlines are minutes away. One timer that is moved when it fires saves
         // half of the cost of reading a reply.
@@ -371,18 +446,27 @@ impl Connection {
         let read = poll_fn(|context| {
             let mut read = ReadBuf::new(buffer);
             if let Poll::Ready(result) = Pin::new(&mut *stream).poll_read(context, &mut read) {
-                return Poll::Ready(result.map(|()| read.filled().len()));
+                return Poll::Ready(Some(result.map(|()| read.filled().len())));
             }
-            while timer.as_mut().poll(context).is_ready() {
-                if Instant::now() >= until {
-                    return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-                }
-                timer.as_mut().reset(until);
-            }
-            Poll::Pending
+            timer.as_mut().poll(context).map(|()| None)
         })
         .await;
-        handle_read(&mut self.client, &self.buffer, read);
+        if let Some(read) = read {
+            handle_read(&mut self.client, &self.buffer, read);
+            return Verdict::GoesOn;
+        }
+
+        let now = Instant::now();
+        self.timer.as_mut().reset(now + self.watch.interval());
+        let verdict = match self.client.phase() {
+            _ if now >= until => Verdict::GivesUp,
+            Phase::Quit => Verdict::GoesOn,
+            phase => self.watch.judge(self.wait_in(phase), now),
+        };
+        if verdict == Verdict::GivesUp {
+            self.client.handle_timeout();
+        }
+        verdict
     }
 
     async fn write(&mut self, bytes: &[u8]) {
@@ -392,31 +476,55 @@ impl Connection {
     /// Writes `bytes`, and reads while the next hop does not take them: it may reply to an earlier command, or refuse
     /// the message before its end. The first `body_end` bytes belong to a message.
     async fn write_while_reading(&mut self, bytes: &[u8], body_end: usize, deadline: Duration) {
-        let until = Instant::now() + deadline;
+        let mut moved_at = Instant::now();
+        if body_end > 0 {
+            // The time for reading and converting is not the next hop's.
+            self.progress_at = self.progress_at.max(moved_at);
+        }
         let mut written = 0;
         while written < bytes.len() {
-            self.client.set_sending(written < body_end);
-            let moved = timeout_at(until, write_or_read(&mut self.stream, &bytes[written..], &mut self.buffer)).await;
-            match moved {
-                Ok(Moved::Wrote(Ok(0))) => return self.read_final_reply(&io::ErrorKind::WriteZero.into()).await,
-                Ok(Moved::Wrote(Ok(count))) => written += count,
-                Ok(Moved::Wrote(Err(error))) => return self.read_final_reply(&error).await,
-                Ok(Moved::Read(read)) => {
+            let is_in_body = written < body_end;
+            self.client.set_sending(is_in_body);
+            let wait = self.wait_in(if is_in_body { Phase::Body } else { self.client.phase() });
+            let step = write_or_read(&mut self.stream, &bytes[written..], &mut self.buffer);
+            match self.watch.during(wait, deadline.saturating_sub(moved_at.elapsed()), step).await {
+                Some(Moved::Wrote(Ok(0))) => return self.read_final_reply(&io::ErrorKind::WriteZero.into()).await,
+                Some(Moved::Wrote(Ok(count))) => written += count,
+                Some(Moved::Wrote(Err(error))) => return self.read_final_reply(&error).await,
+                Some(Moved::Read(read)) => {
                     handle_read(&mut self.client, &self.buffer, read);
                     if self.client.phase() == Phase::Closed {
                         // The rest must not be sent.
                         return;
                     }
+                    continue;
                 }
-                Err(_) => return self.client.handle_timeout(),
+                None => return self.client.handle_timeout(),
+            }
+            if is_in_body {
+                moved_at = self.note_data_taken(moved_at);
             }
         }
         self.client.set_sending(false);
-        match timeout_at(until, self.stream.flush()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => self.read_final_reply(&error).await,
-            Err(_) => self.client.handle_timeout(),
+        let wait = self.wait_in(self.client.phase());
+        match self.watch.during(wait, deadline, self.stream.flush()).await {
+            Some(Ok(())) => {}
+            Some(Err(error)) => self.read_final_reply(&error).await,
+            None => self.client.handle_timeout(),
         }
+    }
+
+    /// The kernel has taken mail data for the first time since `before`. Returns the time.
+    fn note_data_taken(&mut self, before: Instant) -> Instant {
+        let now = Instant::now();
+        let pause = now.saturating_duration_since(before);
+        self.longest_pause = self.longest_pause.max(pause);
+        self.progress_at = now + BUFFERED_PAUSES * self.longest_pause;
+        // Data that the kernel takes at once do not show that the next hop works.
+        if pause >= self.watch.interval() / 10 {
+            self.watch.moves(self.progress_at);
+        }
+        now
     }
 
     /// After a failed write: reads the reply that may explain why the next hop closed the connection.

@@ -10,8 +10,11 @@ pub struct Deadlines {
     /// The TCP connection. The kernel alone would wait for two minutes.
     pub connect: Duration,
     pub greeting: Duration,
-    /// The greeting, while another next hop could take the message.
-    pub greeting_with_alternative: Duration,
+    /// While another next hop could take the message: the greeting and, at a smart host, all that comes before the end
+    /// of mail data.
+    pub with_alternative: Duration,
+    /// A connection hangs when its message has made no progress for so long.
+    pub hang: Duration,
     /// `EHLO`, `HELO`, `STARTTLS`, the TLS handshake and `AUTH`.
     pub ehlo: Duration,
     /// `MAIL` and `RSET`.
@@ -20,7 +23,7 @@ pub struct Deadlines {
     pub rcpt: Duration,
     /// `DATA`.
     pub data_initiation: Duration,
-    /// Writing one block of mail data.
+    /// Writing mail data, since the next hop last took any.
     pub data_block: Duration,
     /// The reply to the end of mail data. A shorter timeout causes duplicates.
     pub data_termination: Duration,
@@ -35,7 +38,8 @@ impl Default for Deadlines {
             // RFC 5321 §4.5.3.2.1: at least 5 minutes.
             greeting: Duration::from_secs(5 * 60),
             // Enough for servers that delay their greeting by some seconds, as postscreen(8) does.
-            greeting_with_alternative: Duration::from_secs(30),
+            with_alternative: Duration::from_secs(30),
+            hang: Duration::from_secs(20),
             // Not in the RFC; as long as `MAIL`.
             ehlo: Duration::from_secs(5 * 60),
             // RFC 5321 §4.5.3.2.2: at least 5 minutes.

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::counts::{ConnectionCounts, ConnectionTicket, HopKey};
 use super::families::Families;
+use super::hangs::Hangs;
 use super::logins::Logins;
 
 /// How long a next hop is skipped after its first failure. Doubled with each further one.
@@ -27,6 +28,7 @@ pub struct NextHopHealth {
     connections: ConnectionCounts,
     pub(super) logins: Logins,
     pub(crate) families: Families,
+    pub hangs: Hangs,
     skip_first: Duration,
     skip_max: Duration,
 }
@@ -62,6 +64,7 @@ impl NextHopHealth {
             connections: ConnectionCounts::default(),
             logins: Logins::default(),
             families: Families::default(),
+            hangs: Hangs::default(),
             skip_first,
             skip_max,
         }
@@ -125,6 +128,12 @@ impl NextHopHealth {
         known.reply = reply.clone();
     }
 
+    /// Lets the next connection try each next hop of a route. A refused login still waits, because it can lock the account.
+    pub(crate) fn end_skips(&self, route: &str, now: Instant) {
+        let mut failures = self.lock();
+        failures.iter_mut().filter(|((of, _), _)| of == route).for_each(|(_, failure)| failure.skip_until = now);
+    }
+
     /// Forgets the failures of one route.
     pub(crate) fn forget_route(&self, route: &str) {
         self.lock().retain(|(of, _), _| of != route);
@@ -135,6 +144,7 @@ impl NextHopHealth {
     pub fn forget(&self) {
         self.lock().clear();
         self.logins.forget();
+        self.hangs.forget();
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<HopKey, Failure>> {

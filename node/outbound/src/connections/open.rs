@@ -8,15 +8,16 @@ use std::sync::Arc;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_runtime::system::TcpStream;
 use posthouse_smtp::mail::{ConnectFault, EnhancedCode, Reply, ReplyCode};
-use posthouse_smtp::smtp::client::{Client, ClientConfig as SmtpConfig, ClientLogin, OUTCOME_BYTES_MAX, TlsUse};
+use posthouse_smtp::smtp::client::{Client, ClientConfig as SmtpConfig, ClientLogin, OUTCOME_BYTES_MAX, Phase, TlsUse};
 use rustix::io::Errno;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, InvalidMessage};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use super::connection::{Connection, Event};
 use super::handshake::{HandshakeFault, handshake_fault};
+use super::hangs::{Wait, Watch};
 use super::send_log::{LoggedSession, SendEvent};
 use super::stream::Stream;
 use crate::Deadlines;
@@ -34,6 +35,7 @@ pub(crate) struct ConnectOptions {
     /// The name for SNI; `None`: that of the host.
     pub(crate) server_name: Option<String>,
     pub(super) log: Option<Arc<LoggedSession>>,
+    pub(super) watch: Arc<Watch>,
 }
 
 /// Why a connection could not be opened.
@@ -88,7 +90,7 @@ impl Connection {
     }
 
     async fn greet(hop: &NextHop, options: ConnectOptions, deadlines: Deadlines) -> Result<Self, OpenError> {
-        let stream = connect(hop.addr, options.source, &deadlines).await?;
+        let stream = connect(hop.addr, options.source, &deadlines, &options.watch).await?;
         // Commands are small and each waits for its reply. A failure here only costs speed.
         let _ = stream.set_nodelay(true);
         // Only SCRAM derives a key, and it needs a password.
@@ -101,12 +103,16 @@ impl Connection {
             client.record_dialogue();
             let _ = stream.local_addr().map(|local| log.local.set(local));
         }
-        let mut connection = Self::new(stream, client, hop, deadlines);
+        let mut connection = Self::new(Stream::Plain(stream), client, hop, deadlines, options.watch);
         connection.log = options.log;
         let (mut replies_before_tls, connected) = (None, Instant::now());
         loop {
             match connection.drive().await {
-                Event::Ready => return Ok(connection),
+                Event::Ready => {
+                    connection.opening = connected.elapsed();
+                    return Ok(connection);
+                }
+                Event::Hangs => {}
                 Event::StartTls => {
                     let name = options.server_name.as_deref().unwrap_or(&hop.host);
                     connection = connection.start_tls(name, &options.tls_config).await?;
@@ -127,6 +133,7 @@ impl Connection {
                 {
                     return Err(OpenError::NoGreeting(reply));
                 }
+                Event::Closed(Some(reply)) if connection.watch.has_given_up() => return Err(OpenError::Other(reply)),
                 // RFC 8446 §2: our handshake ends before the next hop has checked our certificate, so its refusal of it
                 // looks like a closed connection.
                 Event::Closed(Some(reply)) if replies_before_tls == Some(connection.client.heard()) => {
@@ -143,6 +150,7 @@ impl Connection {
 
     async fn start_tls(mut self, host: &str, config: &Arc<ClientConfig>) -> Result<Self, OpenError> {
         let failed = |text: String| OpenError::Handshake(tls_error(text));
+        let wait = self.wait_in(Phase::Handshake);
         let Stream::Plain(stream) = self.stream else {
             return Err(failed("TLS is already in use".to_owned()));
         };
@@ -151,17 +159,17 @@ impl Connection {
         // Without STARTTLS the handshake is the first sign of life, as the greeting is otherwise.
         let is_first = self.client.heard() == 0;
         let deadline = if is_first { self.deadlines.greeting } else { self.deadlines.ehlo };
-        match timeout(deadline, handshake).await {
-            Ok(Ok(stream)) => {
+        match self.watch.during(wait, deadline, handshake).await {
+            Some(Ok(stream)) => {
                 let suite = stream.get_ref().1.negotiated_cipher_suite();
                 self.stream = Stream::Tls(Box::new(stream));
                 suite.iter().for_each(|suite| self.note(|| format!("TLS with {host}: {:?}", suite.suite())));
             }
-            Ok(Err(error)) if is_first && is_clear_text(&error) => {
+            Some(Err(error)) if is_first && is_clear_text(&error) => {
                 let text = "the next hop greeted in clear text: its port needs --tls-on-connect no".to_owned();
                 return Err(OpenError::ClearGreeting(tls_error(text)));
             }
-            Ok(Err(error)) => {
+            Some(Err(error)) => {
                 let cause = handshake_fault(&error);
                 let fault = match cause {
                     HandshakeFault::Untrusted => Some(ConnectFault::UntrustedCertificate),
@@ -173,8 +181,10 @@ impl Connection {
                 let reply = tls_error(format!("TLS handshake failed: {cause}"));
                 return Err(OpenError::Handshake(Reply { fault, ..reply }));
             }
-            Err(_) if is_first => return Err(OpenError::NoGreeting(network_error(2, TIMED_OUT.to_owned()))),
-            Err(_) => return Err(failed(TIMED_OUT.to_owned())),
+            None if is_first => return Err(OpenError::NoGreeting(network_error(2, TIMED_OUT.to_owned()))),
+            // No reason to fall back to clear text: the message has another way.
+            None if self.watch.has_given_up() => return Err(OpenError::Other(network_error(2, TIMED_OUT.to_owned()))),
+            None => return Err(failed(TIMED_OUT.to_owned())),
         }
         self.client.handle_tls_established();
         Ok(self)
@@ -189,10 +199,16 @@ fn is_clear_text(error: &io::Error) -> bool {
     matches!(cause, Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)))
 }
 
-async fn connect(addr: SocketAddr, source: Option<IpAddr>, deadlines: &Deadlines) -> Result<TcpStream, OpenError> {
-    match timeout(deadlines.connect, dial(addr, source)).await {
-        Ok(Ok(stream)) => Ok(stream),
-        Ok(Err(error)) => {
+async fn connect(
+    addr: SocketAddr,
+    source: Option<IpAddr>,
+    deadlines: &Deadlines,
+    watch: &Watch,
+) -> Result<TcpStream, OpenError> {
+    let wait = Wait { phase: None, since: Instant::now(), is_patient: true };
+    match watch.during(wait, deadlines.connect, dial(addr, source)).await {
+        Some(Ok(stream)) => Ok(stream),
+        Some(Err(error)) => {
             // The errors of a machine without IPv6, depending on how it is disabled.
             let is_unroutable =
                 matches!(error.kind(), io::ErrorKind::NetworkUnreachable | io::ErrorKind::AddrNotAvailable)
@@ -204,7 +220,7 @@ async fn connect(addr: SocketAddr, source: Option<IpAddr>, deadlines: &Deadlines
             };
             Err(if is_unroutable { OpenError::NoNetworkRoute(reply) } else { OpenError::Other(reply) })
         }
-        Err(_) => {
+        None => {
             // Most clouds and many firewalls drop it.
             let hint = if addr.port() == 25 { ", outgoing port 25 may be blocked" } else { "" };
             Err(OpenError::ConnectTimeout(network_error(1, format!("connection timed out{hint}"))))

@@ -173,7 +173,7 @@ async fn unusable_smart_host_is_followed_by_the_next() {
     let all = [unused_address(), busy.addr, rude.addr, silent.addr, good.addr];
     // Enough for the good one on a slow test machine.
     let greeting = Duration::from_secs(3);
-    let deadlines = Deadlines { greeting, greeting_with_alternative: greeting, ..Deadlines::default() };
+    let deadlines = Deadlines { greeting, with_alternative: greeting, ..Deadlines::default() };
     let outbound = Outbound { deadlines, ..outbound(None) };
     let outcomes = send_one(&outbound, &route(&all, SendTls::Off), &["a"], sample_message()).await;
     assert_eq!(outcomes, ["delivered: 250 2.0.0 taken"]);
@@ -204,7 +204,7 @@ async fn silent_smart_host_is_skipped_for_another() {
     let silent = FakeNextHop::start(&scope, FakeReplies { stall_at: "greeting", ..FakeReplies::default() }).await;
     let good = FakeNextHop::start(&scope, FakeReplies::default()).await;
     let mut outbound = outbound(None);
-    (outbound.deadlines.greeting, outbound.deadlines.greeting_with_alternative) =
+    (outbound.deadlines.greeting, outbound.deadlines.with_alternative) =
         (Duration::from_secs(600), Duration::from_millis(50));
     let both = route(&[silent.addr, good.addr], SendTls::Off);
     assert_eq!(send_one(&outbound, &both, &["a"], sample_message()).await, ["delivered: 250 2.0.0 taken"]);
@@ -222,7 +222,7 @@ async fn only_slow_smart_host_gets_the_full_timeout() {
     let slow = FakeReplies { greeting_delay: Duration::from_millis(500), ..FakeReplies::default() };
     let slow = FakeNextHop::start(&scope, slow).await;
     let mut outbound = outbound(None);
-    outbound.deadlines.greeting_with_alternative = Duration::from_millis(50);
+    outbound.deadlines.with_alternative = Duration::from_millis(50);
     let both = route(&[slow.addr, unused_address()], SendTls::Off);
     assert_eq!(send_one(&outbound, &both, &["a"], sample_message()).await, ["delivered: 250 2.0.0 taken"]);
     scope.end();
@@ -254,7 +254,8 @@ fn each_step_has_its_own_deadline() {
     let deadlines = Deadlines {
         connect: secs(1),
         greeting: secs(2),
-        greeting_with_alternative: secs(3),
+        with_alternative: secs(3),
+        hang: secs(3),
         ehlo: secs(4),
         mail: secs(5),
         rcpt: secs(6),

@@ -98,6 +98,8 @@ impl BodySource for Pieces {
 struct Following<'a>(Option<&'a [u8]>);
 
 impl NextTransaction for Following<'_> {
+    fn take_back(&mut self) {}
+
     fn next(&mut self, _: &Extensions, _: u32) -> Option<Transaction> {
         self.0.take().map(transaction)
     }

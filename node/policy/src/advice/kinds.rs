@@ -155,6 +155,8 @@ kinds! {
     NoDnssec = Warning "route" "no_dnssec";
     PolicyUnread = Warning "route" "mta_sts";
     NoTrustStore = Warning "route" "trust_store";
+    Detour = Warning "route" "detour";
+    NextHopHangs = Warning "route" "hangs";
     NoPostmaster = Warning "settings" "postmaster";
     Waiting = Warning "waiting" "";
     FailedKept = Warning "failed" "kept";

@@ -45,6 +45,10 @@ pub struct Facts {
     pub restoring: Option<String>,
     /// Meanwhile no other node is known to accept mail.
     pub is_last_resort: bool,
+    /// The node has just joined, and tries the routes and directories.
+    pub tests_routes: bool,
+    /// The routes and directories that this node cannot use, while a node that is ready can.
+    pub lacks_ways: Option<String>,
 }
 
 /// One line of `/readyz?verbose`.
@@ -163,6 +167,12 @@ pub fn assess(facts: &Facts) -> Readiness {
         None => "no leader is known: changes wait, mail goes on",
         Some(_) => "no leader is known: changes wait",
     };
+    let way_out = match &facts.lacks_ways {
+        Some(ways) => Some(format!("other nodes can use {ways}, and this node cannot")),
+        None => {
+            facts.tests_routes.then(|| "this node has just joined, and tries the routes and directories".to_owned())
+        }
+    };
     Readiness {
         checks: vec![
             found("member", &membership, Refuses),
@@ -181,6 +191,7 @@ pub fn assess(facts: &Facts) -> Readiness {
             found("quorum", &facts.quorum_lost, Avoided),
             // A tool that replaces one disk after another takes "ready" for "go on".
             found("restoring", &facts.restoring, if facts.is_last_resort { Unready } else { Avoided }),
+            found("way-out", &way_out, Avoided),
             found("disk", &facts.disk, Unready),
             found("pressure", &facts.pressure, Unready),
             found("certificate", &facts.certificate, Unready),

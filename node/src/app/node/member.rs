@@ -12,7 +12,9 @@ use posthouse_core::directory::Directories;
 use posthouse_core::inbound::{Inbound, InboundOptions, Sockets};
 use posthouse_core::pickup::PickupOptions;
 use posthouse_core::pki::{DataKey, Identity, SeenIdentities};
-use posthouse_core::queue::{NodeFacts, OtherClocks, QueueDeps, QueueHandle, QueueManager, QueueSettings};
+use posthouse_core::queue::{
+    DetourService, NodeFacts, OtherClocks, QueueDeps, QueueHandle, QueueManager, QueueSettings,
+};
 use posthouse_core::raft::{CloneProbe, LogLimits, RaftHandle, RaftOptions};
 use posthouse_core::records::journal::{Journal, JournalDeps, JournalService, MemberStart};
 use posthouse_core::records::protocol_log::{self, ProtocolLog};
@@ -100,6 +102,7 @@ impl Node {
         let facts = Arc::new(FactSources::load(&dir, readiness, mail, dialer.clone()).await);
         let starting = Starting { identity, dir, data_key, dialer, facts, scope: Scope::new() };
 
+        let has_joined = first.is_none() && matches!(start, MemberStart::New);
         let storage = self.start_storage(&starting, first).await?;
         let marked_dir = starting.dir.clone();
         let replaced = run_blocking(move || restoring::read(&marked_dir)).await;
@@ -112,6 +115,7 @@ impl Node {
         if replaced.is_some() {
             self.await_restoration(&context);
         }
+        self.watch_way_out(&context, has_joined);
         self.start_cluster_services(&starting, &context, &delivery, rpc)?;
         if let Some((listener, section)) = console {
             console::serve(
@@ -247,6 +251,7 @@ impl Node {
         };
         let queue = QueueManager::start(spool.clone(), deps, scope);
         queue.set_other_clocks(OtherClocks::unknown());
+        queue.allow_detours(dialer.clone(), raft.calls().clone());
         shadow::describe_metrics();
         let shadows = ShadowDeps {
             raft: raft.clone(),
@@ -383,6 +388,7 @@ impl Node {
             .initial_connection_window_size(HTTP2_WINDOW_BYTES)
             .add_service(raft.peer_server())
             .add_service(CountsService::server(&delivery.counts, raft.view(), raft.calls()))
+            .add_service(DetourService::server(&delivery.queue, raft.calls()))
             .add_service(JournalService::server(&context.journal))
             .add_service(delivery.shadows.server())
             .add_service(JoinServer::new(JoinService::new(Arc::clone(&self.slot))))

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use posthouse_admin::{Context, PushedReadiness, Restoration};
+use posthouse_admin::{Context, PushedReadiness, Restoration, StepBack};
 use posthouse_core::health::{AgentState, Readiness, assess};
 use posthouse_core::inbound::{Admission, STATE_FRESH};
 use posthouse_core::raft::{ApplyProgress, HANG_AFTER};
@@ -97,6 +97,18 @@ impl Node {
         });
     }
 
+    /// Has fronts prefer other nodes while this node alone cannot deliver. A node that `has_joined` begins so.
+    pub(super) fn watch_way_out(&self, context: &Arc<Context>, has_joined: bool) {
+        let facts = Arc::clone(&self.facts);
+        let note = move |step: Option<StepBack>| {
+            let mut facts = facts.lock().unwrap_or_else(PoisonError::into_inner);
+            facts.tests_routes = step == Some(StepBack::Testing);
+            facts.lacks_ways = if let Some(StepBack::Lacks(ways)) = step { Some(ways) } else { None };
+        };
+        note(has_joined.then_some(StepBack::Testing));
+        context.scope.spawn_until_ended(posthouse_admin::watch_way_out(Arc::clone(context), has_joined, note));
+    }
+
     async fn until_readiness_is_due(&self) {
         let Some(context) = self.slot.get() else { return tokio::time::sleep(PAUSE_MIN).await };
         let (mut heartbeats, mut views) = (context.raft.heartbeats(PAUSE_MIN, PAUSE_MAX), context.raft.view());
@@ -137,7 +149,10 @@ impl Node {
             deferred: self.defer(&large_clients),
         };
         let is_restoring = !readiness.is_well("restoring");
-        self.mail_facts.send_replace(MailFacts { large_clients, is_restoring, ..self.collect_mail_facts(&admission) });
+        let tests_routes = self.facts.lock().unwrap_or_else(PoisonError::into_inner).tests_routes;
+        let steps_back = !tests_routes && !readiness.is_well("way-out");
+        let collected = self.collect_mail_facts(&admission);
+        self.mail_facts.send_replace(MailFacts { large_clients, is_restoring, tests_routes, steps_back, ..collected });
         self.admission.send_if_modified(|before| {
             let differs = *before != admission;
             *before = admission;

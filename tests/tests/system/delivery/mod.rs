@@ -21,3 +21,4 @@ mod route_commands;
 mod routes;
 mod smart_hosts;
 mod tls_policies;
+mod ways_out;

@@ -15,7 +15,7 @@ use crate::queue::scheduling::destinations::DestinationKey;
 
 /// How long a connection is kept. Postfix's `smtp_connection_cache_time_limit`.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(2);
-/// Connections kept at most: each is a socket here and often a process at the next hop.
+/// Connections kept at most, and no more than the node's attempts: each is a socket here and often a process at the next hop.
 const CONNECTIONS_MAX: usize = 500;
 
 /// Whether a connection that was made for one route can be used for another.
@@ -55,11 +55,11 @@ impl IdleConnections {
     }
 
     /// Adds the worker whose last job was `last`. `None` if there are too many, or the queue stops.
-    pub(in crate::queue) fn add(&self, last: &Job) -> Option<IdleSlot<'_>> {
+    pub(in crate::queue) fn add(&self, last: &Job, attempts_max: usize) -> Option<IdleSlot<'_>> {
         let (sender, job) = oneshot::channel();
         let destination = last.destination_key();
         let mut waiting = self.waiting();
-        if waiting.ended || waiting.count >= CONNECTIONS_MAX {
+        if waiting.ended || waiting.count >= CONNECTIONS_MAX.min(attempts_max) {
             return None;
         }
         let worker = IdleWorker { route: last.route.clone(), job: sender };

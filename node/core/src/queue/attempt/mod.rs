@@ -10,6 +10,8 @@ mod message_body;
 pub(super) mod new_sender;
 mod next_message;
 mod other_family;
+mod other_nodes;
+mod other_ways;
 mod outgoing;
 pub(super) mod siblings;
 mod transaction;

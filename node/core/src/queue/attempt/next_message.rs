@@ -17,7 +17,7 @@ use super::new_sender::with_sender;
 use super::outgoing::is_sent_unchanged;
 use super::transaction::{mx_domain, transaction};
 use crate::queue::index::Job;
-use crate::queue::results::outcomes::{RecipientIndexes, pending_recipients};
+use crate::queue::results::outcomes::{RecipientIndexes, pending_recipients, retry_at};
 use crate::queue::scheduling::destinations::DestinationId;
 use crate::queue::shared::QueueShared;
 
@@ -105,7 +105,7 @@ pub(in crate::queue) struct NextInQueue<'a> {
     pub(super) target: &'a ConnectionTarget,
     pub(in crate::queue) destination: DestinationId,
     pub(in crate::queue) messages_max: u32,
-    /// The job that was taken. It must be sent next, whether it was announced or not.
+    /// The job that was taken. It must be sent next, whether it was announced or not, unless the current message hangs.
     pub(in crate::queue) taken: Option<(Job, Option<OpenedMessage>)>,
 }
 
@@ -131,5 +131,11 @@ impl NextTransaction for NextInQueue<'_> {
         };
         let announced = opened.as_ref().filter(is_ordinary);
         announced.map(|opened| transaction(self.shared, job, &opened.record, &opened.indexes))
+    }
+
+    fn take_back(&mut self) {
+        if let Some((job, _)) = self.taken.take() {
+            retry_at(self.shared, &job, now_ms());
+        }
     }
 }

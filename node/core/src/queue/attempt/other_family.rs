@@ -13,8 +13,8 @@ use crate::queue::index::Job;
 use crate::queue::results::outcomes::{AttemptResult, RecipientIndexes};
 use crate::queue::shared::QueueShared;
 
-/// Retries for which a refused message waits for a final reply over the other family. Enough for greylisting.
-const WAITING_RETRIES_MAX: u32 = 6;
+/// Retries for which a refused message waits for a final reply on another way. Enough for greylisting.
+pub(super) const WAITING_RETRIES_MAX: u32 = 6;
 
 /// Whether an outcome may be about our address. Few replies say so, so this only rules out other causes.
 pub(super) fn may_refuse_our_address(job: &Job, next_hop: &str, outcome: &Outcome) -> bool {
@@ -49,7 +49,7 @@ pub(super) async fn try_other_family(
     result: &mut AttemptResult,
 ) -> Option<Box<MessageBody>> {
     let route = job.route.as_deref()?;
-    let first = connection.as_ref()?.hop().clone();
+    let first = connection.as_ref().filter(|open| open.through().is_none())?.hop().clone();
     let has_delivered = result.outcomes.iter().any(|outcome| matches!(outcome, Outcome::Delivered { .. }));
     let is_refused = |(outcome, _): &(&mut Outcome, usize)| may_refuse_our_address(job, &result.next_hop, outcome);
     let (mut refused, again): (Vec<&mut Outcome>, RecipientIndexes) =
@@ -103,7 +103,7 @@ pub(super) async fn try_other_family(
 }
 
 /// Sends the message from its beginning, as the only one on `other`. `None` if it cannot be read.
-async fn send_again(
+pub(super) async fn send_again(
     shared: &QueueShared,
     job: &Job,
     record: &MessageRecord,

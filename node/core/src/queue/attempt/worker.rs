@@ -3,19 +3,20 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use posthouse_outbound::{Connection, Outcome, host_of};
+use posthouse_outbound::{Connection, Outcome};
 use posthouse_runtime::clock::now_ms;
 use posthouse_storage::spool::SpoolError;
 
-use super::delivery::{deliver, try_other_next_hops};
+use super::delivery::deliver;
 use super::idle_connections::IdleSlot;
 use super::next_message::{ConnectionTarget, NextInQueue, OpenedMessage};
-use super::other_family::{may_refuse_our_address, try_other_family};
+use super::other_nodes::{has_missed_detour, note_way};
+use super::other_ways::try_other_ways;
 use crate::queue::flow::note_attempt;
 use crate::queue::index::Job;
 use crate::queue::results::failures::{catch_crash, handle_unreadable};
 use crate::queue::results::outcomes::{PendingWrites, finish_job, record_outcomes, retry_at};
-use crate::queue::results::reply_actions::{keep_refused, note_replies};
+use crate::queue::results::reply_actions::note_replies;
 use crate::queue::shared::QueueShared;
 
 /// Time until a message is tried again that waits for the delivery lease.
@@ -94,7 +95,7 @@ fn keep_idle<'a>(shared: &'a QueueShared, last: &Job) -> Option<IdleSlot<'a>> {
         // The next hop, or another node, needs the connection.
         return None;
     }
-    let slot = shared.idle.add(last)?;
+    let slot = shared.idle.add(last, shared.deps.settings.attempts_max)?;
     if index.keep_idle(last.destination) {
         shared.wake.notify_one();
     }
@@ -138,32 +139,15 @@ async fn attempt(
     let Some(mut result) = deliver(shared, job, &record, &indexes, &mut body, connection, following).await else {
         return;
     };
-    let mut second_body = None;
-    if result.outcomes.iter().any(|outcome| may_refuse_our_address(job, &result.next_hop, outcome)) {
-        second_body = Box::pin(try_other_family(shared, job, &record, &indexes, connection, &mut result)).await;
+    if result.is_called_off || has_missed_detour(shared, job, &result) {
+        note_way(shared, job, &record, &indexes, &result);
+        tracing::info!(message.id = %record.id, next_hop = result.next_hop, "attempt ended, the message has a better way");
+        return retry_at(shared, job, now_ms());
     }
-    // Another address of a provider that refuses us would refuse us too. Another host may not.
-    let refused_by =
-        keep_refused(shared, job, &record, &indexes, &mut result).then(|| host_of(&result.next_hop).to_owned());
-    if result.outcomes.iter().all(|outcome| matches!(outcome, Outcome::Deferred { .. }))
-        && !second_body.as_ref().is_some_and(|body| body.has_begun())
-        && let Some(first) = connection.as_ref().map(Connection::addr)
-        && let Some(other) =
-            Box::pin(try_other_next_hops(shared, job, &record, &indexes, &mut body, first, refused_by.as_deref())).await
-    {
-        // Tracking shows the other next hop only: this line is the trace of a smart host with a full disk.
-        if let Some(reply) = result.outcomes.first().map(Outcome::reply) {
-            let next_hop = result.next_hop.as_str();
-            tracing::info!(message.id = %record.id, next_hop, %reply, "message deferred and offered to another next hop");
-        }
-        result = other;
-        // A recipient that the other next hop rejects may be known to the first: not a final failure.
-        for outcome in &mut result.outcomes {
-            if let Outcome::Failed { reply, .. } = outcome {
-                *outcome = Outcome::deferred(reply);
-            }
-        }
-    }
+    let _further_bodies = match result.outcomes.iter().all(|outcome| matches!(outcome, Outcome::Delivered { .. })) {
+        true => Vec::new(),
+        false => Box::pin(try_other_ways(shared, job, &record, &indexes, &mut body, connection, &mut result)).await,
+    };
     if body.was_fenced {
         // Neither the message nor the next hop is at fault, so this counts as no attempt.
         return retry_at(shared, job, now_ms().saturating_add(LEASE_RETRY_MS));
@@ -175,6 +159,7 @@ async fn attempt(
         return handle_unreadable(shared, job, error).await;
     }
     note_attempt(shared, job, &record, &indexes, &result);
+    note_way(shared, job, &record, &indexes, &result);
     if note_replies(shared, job, &record, &indexes, &result) {
         return;
     }

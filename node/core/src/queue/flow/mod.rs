@@ -11,6 +11,7 @@ use posthouse_outbound::Outcome;
 use posthouse_policy::route::SendConnector;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::HopName;
 use posthouse_storage::spool::MessageRecord;
 use tokio::time::Instant;
 
@@ -120,6 +121,36 @@ fn routes(shared: &QueueShared) -> Vec<v1::RouteTrouble> {
     told.collect()
 }
 
+/// Adds the connections that hang, and the detours.
+fn add_ways(shared: &QueueShared, routes: &mut Vec<v1::RouteTrouble>) {
+    let now = Instant::now();
+    let secs = |since: Instant| now.saturating_duration_since(since).as_secs();
+    // A node that has just joined has had no mail.
+    for name in shared.detours.with(|ways| ways.shut_out_routes()) {
+        if routes.iter().all(|known| known.route != name) {
+            routes.push(v1::RouteTrouble { route: name, flow: Some(Default::default()), ..Default::default() });
+        }
+    }
+
+    let mut hangs = shared.deps.outbound.health.hangs.all(now);
+    hangs.sort_by_key(|hang| hang.is_set_aside);
+    for v1::RouteTrouble { route, flow, .. } in routes {
+        let Some(flow) = flow else { continue };
+        flow.hang = hangs.iter().find(|hang| hang.route == *route).map(|hang| v1::Hang {
+            next_hop: HopName::parse(&hang.next_hop).host_and_port.to_owned(),
+            step: hang.step.to_owned(),
+            secs: secs(hang.since),
+            is_set_aside: hang.is_set_aside,
+        });
+        flow.detour = shared.detours.with(|ways| ways.of_route(route)).map(|detour| v1::Detour {
+            secs: secs(detour.since),
+            node: detour.node,
+            cause: detour.cause,
+            is_shut_out: detour.is_shut_out,
+        });
+    }
+}
+
 fn with_block(route: v1::RouteTrouble, block: RouteBlock) -> v1::RouteTrouble {
     let RouteBlock { next_hop, reply, block, ready, refused, .. } = block;
     let refused = refused.into_iter().map(|one| v1::RefusedMail {
@@ -144,6 +175,7 @@ impl QueueHandle {
     /// Adds what has become of the mail of each route.
     pub fn tell_flow(&self, facts: &mut v1::MailFacts) {
         facts.routes = routes(self.shared());
+        add_ways(self.shared(), &mut facts.routes);
         let routes = self.shared().flows.lock();
         let flow = facts.flow.get_or_insert_default();
         flow.delivered_ms = routes.delivered_ms;

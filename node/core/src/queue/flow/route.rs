@@ -158,6 +158,7 @@ impl RouteFlow {
         if route.is_some() && !is_same_route(route.as_ref(), self.route.as_ref()) {
             self.route = route;
             self.failures = Failures::default();
+            self.error.clear();
         }
         // The clock may have been set back.
         self.fresh_from_ms = self.fresh_from_ms.min(now_ms.saturating_add(1));
@@ -191,6 +192,9 @@ impl RouteFlow {
             is_deferred: due.is_deferred,
         });
         let smart_hosts = self.route.iter().filter(|route| !route.mx).flat_map(|route| &route.smart_hosts);
+        // A deferral from before the last delivery does not explain why mail has stopped since.
+        let is_outdated = !self.waiting.due.is_empty() && self.error_ms <= self.delivered_ms;
+        let error = if is_outdated { "" } else { &self.error };
         let flow = v1::RouteFlow {
             smart_hosts: smart_hosts.map(SmartHost::address).collect(),
             waiting: self.waiting.messages,
@@ -200,8 +204,9 @@ impl RouteFlow {
             delivered_ms: self.delivered_ms,
             failed_in_a_row: failures.in_a_row,
             failing_secs: failures.first_at.map_or(0, |at| now.saturating_duration_since(at).as_secs()),
-            error: self.waiting.obstacle.clone().unwrap_or_else(|| self.error.clone()),
+            error: self.waiting.obstacle.clone().unwrap_or_else(|| error.to_owned()),
             error_ms: self.error_ms,
+            ..v1::RouteFlow::default()
         };
         v1::RouteTrouble {
             route: name.to_owned(),

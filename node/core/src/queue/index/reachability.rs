@@ -9,7 +9,7 @@ use posthouse_policy::route::QueueAction;
 use super::entry::DomainPart;
 use super::{FindRoute, Job, NO_DESTINATION, QueueIndex};
 use crate::queue::MessageState;
-use crate::queue::scheduling::destinations::DestinationId;
+use crate::queue::scheduling::destinations::{DestinationId, DestinationKey, Hanging};
 
 /// After a restart, the interval between first attempts to destinations that were unreachable. A dead one occupies an
 /// attempt for up to half a minute, and new messages need attempts too.
@@ -72,6 +72,17 @@ impl QueueIndex {
             }
             self.due.push(Reverse((now_ms, id)));
         }
+    }
+
+    /// Another node reaches a destination.
+    pub(in crate::queue) fn way_found(&mut self, key: &DestinationKey, now_ms: i64) {
+        if let Some(destination) = self.destinations.find(key) {
+            self.destination_reached(destination, now_ms);
+        }
+    }
+
+    pub(in crate::queue) fn note_hangs(&mut self, hangs: BTreeMap<DestinationKey, Hanging>) {
+        self.destinations.note_hangs(hangs);
     }
 
     /// The next hop refused another connection while it serves others of ours. Returns true if the message was queued

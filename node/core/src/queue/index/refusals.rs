@@ -90,9 +90,13 @@ impl QueueIndex {
         self.destinations.share_totals(share, now_ms);
     }
 
-    /// Why a message that is ready waits, if its next hop refused others before it.
+    /// Why a message that is ready waits, if its next hop hangs, or refused others before it.
     pub(in crate::queue) fn obstacle(&self, id: MessageId, now_ms: i64) -> Option<Obstacle> {
         let entry = self.messages.get(&id)?;
+        let mut in_use = entry.parts.iter().filter_map(|part| self.destinations.get(part.destination_in_use()?));
+        if let Some(reason) = in_use.find_map(|destination| destination.hanging.cause.clone()) {
+            return Some(Obstacle { reason, next_ms: None });
+        }
         let ready = entry.parts.iter().filter(|part| part.state == MessageState::Ready);
         let ready: BTreeSet<DestinationId> = ready.map(|part| part.destination).collect();
         if let Some(limit) = ready.iter().find_map(|one| self.destinations.get(*one)?.daily_limit()) {

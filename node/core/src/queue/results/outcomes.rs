@@ -50,6 +50,15 @@ pub(in crate::queue) struct AttemptResult {
     pub(in crate::queue) refuses_all: bool,
     /// How the next hop got the message, for tracking; empty if as it is stored.
     pub(in crate::queue) changes: String,
+    /// The node that opened the connection, unless that is this node.
+    pub(in crate::queue) through: Option<String>,
+    /// No other node opened a connection, although the destination had a detour.
+    pub(in crate::queue) has_tried_detour: bool,
+    /// The next hop refuses this node, and not the others.
+    pub(in crate::queue) is_own_refusal: bool,
+    pub(in crate::queue) has_wrong_login: bool,
+    /// The attempt was ended early, because the message has a better way now.
+    pub(in crate::queue) is_called_off: bool,
 }
 
 impl AttemptResult {
@@ -66,7 +75,16 @@ impl AttemptResult {
             is_repeated: false,
             refuses_all: false,
             changes: String::new(),
+            through: None,
+            has_tried_detour: false,
+            is_own_refusal: false,
+            has_wrong_login: false,
+            is_called_off: false,
         }
+    }
+
+    pub(in crate::queue) fn has_delivered(&self) -> bool {
+        self.outcomes.iter().any(|outcome| matches!(outcome, Outcome::Delivered { .. }))
     }
 }
 
@@ -92,9 +110,14 @@ pub(in crate::queue) async fn record_outcomes(
         is_tls,
         still_ready,
         is_repeated,
-        changes,
+        mut changes,
+        through,
         ..
     } = result;
+    if let Some(node) = through {
+        let separator = if changes.is_empty() { "" } else { "; " };
+        changes = format!("{changes}{separator}through {node}");
+    }
     let _turn = shared.workload.rewrite(record, indexes.len()).await;
     let now_ms = clock::now_ms();
     let backlog = if unreached { shared.index().unreached_on(job.destination) } else { 0 };

@@ -7,6 +7,7 @@ mod delays;
 mod delivery;
 mod dry_runs;
 mod dsn;
+mod hangs;
 mod outgoing;
 mod random_failures;
 mod refusals;

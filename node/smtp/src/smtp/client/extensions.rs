@@ -1,9 +1,12 @@
 //! Parses the reply to `EHLO` (RFC 5321 §4.1.1.1).
 
+use serde::{Deserialize, Serialize};
+
 use crate::mail::Reply;
 
 /// The extensions that the next hop offers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Extensions {
     /// RFC 2920.
     pub pipelining: bool,

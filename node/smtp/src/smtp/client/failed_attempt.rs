@@ -96,6 +96,12 @@ impl<'a> FailedAttempt<'a> {
         format!("{next_hop}: {reason}{SEPARATOR}{}", without_further_hops(details))
     }
 
+    /// The line for a next hop that has not answered yet. `step` is what the connection waits for.
+    #[must_use]
+    pub fn write_hang(next_hop: &str, step: &str) -> String {
+        format!("{next_hop}: it hangs at {step}")
+    }
+
     /// Each next hop that was tried, in order. At least one item.
     pub fn hops(self) -> impl Iterator<Item = HopFailure<'a>> {
         std::iter::successors(Some(split_first(self.0)), |&(_, rest)| rest.map(split_first)).map(|(hop, _)| hop)
@@ -127,6 +133,21 @@ impl<'a> FailedAttempt<'a> {
             let reply = words.strip_prefix(LOGIN_REFUSED).or_else(|| words.strip_prefix(TOKEN_REFUSED))?;
             split_code(reply).map(|(code, _)| code)
         })
+    }
+
+    /// Whether the next hop got the end of mail data, and gave no reply that could be read.
+    #[must_use]
+    pub fn may_have_it(self) -> bool {
+        match self.first().cause {
+            Cause::Lost { may_have_it, .. } | Cause::TimedOut { may_have_it, .. } => may_have_it,
+            _ => true,
+        }
+    }
+
+    /// Whether a next hop did not answer in time.
+    #[must_use]
+    pub fn has_timed_out(self) -> bool {
+        !self.0.is_empty() && self.hops().any(|hop| matches!(hop.cause, Cause::TimedOut { .. }))
     }
 
     /// Whether the connection broke, went silent or was garbled in `phase`.

@@ -171,6 +171,13 @@ impl Client {
         }
     }
 
+    /// Creates a client for a session that another client has opened, up to its first transaction.
+    #[must_use]
+    pub fn ready(extensions: Extensions, secure: bool) -> Self {
+        let config = ClientConfig { helo: String::new(), tls: TlsUse::Off, auth: None };
+        Self { state: State::Ready, extensions, secure, ..Self::new(config) }
+    }
+
     /// What the client waits for.
     #[must_use]
     pub fn phase(&self) -> Phase {

@@ -62,6 +62,14 @@ impl Outcome {
         Self::Deferred { reply: reply.shortened(OUTCOME_BYTES_MAX) }
     }
 
+    /// Whether the connection broke, went silent or was garbled before the next hop had replied.
+    #[must_use]
+    pub fn is_broken(&self) -> bool {
+        let Self::Deferred { reply } = self else { return false };
+        // RFC 3463 §3.5 and §3.6: the network, and the protocol.
+        !reply.is_received && reply.enhanced.is_some_and(|code| matches!(code.subject, 4 | 5))
+    }
+
     /// The reply.
     #[must_use]
     pub fn reply(&self) -> &Reply {

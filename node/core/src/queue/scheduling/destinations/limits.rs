@@ -62,7 +62,7 @@ impl Destinations {
                 rate_total: route.and_then(|route| route.rate_per_minute_total),
                 hour_total: route.and_then(|route| route.rate_per_hour_total),
                 day_total: route.and_then(|route| route.recipients_per_day_total),
-                connections: count(destination.active + destination.idle),
+                connections: count(destination.counted() + destination.idle),
                 messages: count(destination.ready.len() + destination.active),
                 sent: std::mem::take(&mut destination.sent),
                 recipients: std::mem::take(&mut destination.recipients),

@@ -5,7 +5,7 @@
 mod limits;
 mod trouble;
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -49,6 +49,15 @@ pub(in crate::queue) type DestinationKey = (Option<String>, Option<Domain>);
 /// A destination's number. Numbers of removed destinations are used again.
 pub(in crate::queue) type DestinationId = u32;
 
+/// The connections of a destination that hang.
+#[derive(Clone, Debug, Default)]
+pub(in crate::queue) struct Hanging {
+    /// Attempts that do not count towards the route's limits, because other mail has another way.
+    pub(in crate::queue) set_aside: usize,
+    /// Why messages wait, if they have no other way.
+    pub(in crate::queue) cause: Option<String>,
+}
+
 #[derive(Debug)]
 pub(in crate::queue) struct Destination {
     /// `None` collects the messages without a route.
@@ -58,6 +67,7 @@ pub(in crate::queue) struct Destination {
     ready: FairQueue,
     /// Running attempts.
     active: usize,
+    pub(in crate::queue) hanging: Hanging,
     /// Open connections without a message.
     idle: usize,
     /// Whether it is in [`Destinations::turns`].
@@ -137,6 +147,7 @@ impl Destinations {
             mx_domain: key.1.clone(),
             ready: FairQueue::default(),
             active: 0,
+            hanging: Hanging::default(),
             idle: 0,
             in_turn: false,
             unreached: HashSet::new(),
@@ -173,6 +184,17 @@ impl Destinations {
 
     fn get_mut(&mut self, id: DestinationId) -> Option<&mut Destination> {
         self.all.get_mut(id as usize)
+    }
+
+    pub(in crate::queue) fn find(&self, key: &DestinationKey) -> Option<DestinationId> {
+        self.by_key.get(key).copied()
+    }
+
+    /// Replaces what is known of connections that hang.
+    pub(in crate::queue) fn note_hangs(&mut self, mut hangs: BTreeMap<DestinationKey, Hanging>) {
+        for (key, id) in &self.by_key {
+            self.all[*id as usize].hanging = hangs.remove(key).unwrap_or_default();
+        }
     }
 
     /// Whether the destination still uses `route`, unchanged.
@@ -238,7 +260,8 @@ impl Destinations {
                 continue;
             }
             self.turns.push_back(id);
-            if destination.active >= destination.attempts_max().min(free)
+            if destination.counted() >= destination.attempts_max()
+                || destination.active >= free
                 || (destination.mx_domain.is_some() && !may_use_mx)
             {
                 continue;
@@ -262,7 +285,7 @@ impl Destinations {
 
     /// Whether more attempts run than the route allows by now.
     pub(in crate::queue) fn is_over_limit(&self, id: DestinationId) -> bool {
-        self.get(id).is_some_and(|destination| destination.active > destination.attempts_max())
+        self.get(id).is_some_and(|destination| destination.counted() > destination.attempts_max())
     }
 
     /// Destinations with ready messages.
@@ -292,6 +315,7 @@ impl Destinations {
             return;
         };
         destination.active -= 1;
+        destination.hanging.set_aside = destination.hanging.set_aside.min(destination.active);
         self.active -= 1;
         self.active_by_mx -= usize::from(destination.mx_domain.is_some());
         self.remove_if_unused(id);
@@ -325,7 +349,7 @@ impl Destinations {
         if now_ms.saturating_sub(destination.connection_limit_until_ms) > REFUSED_MAX_MS {
             destination.refused_since_ms = None;
         }
-        destination.connection_limit = destination.active.saturating_sub(1);
+        destination.connection_limit = destination.counted().saturating_sub(1);
         destination.connection_limit_until_ms = now_ms.saturating_add(CONNECTION_LIMIT_MS);
         // The message was counted, and not sent.
         destination.tokens += 1.0;
@@ -406,6 +430,11 @@ impl Destinations {
 }
 
 impl Destination {
+    /// The attempts that count towards the route's limits.
+    fn counted(&self) -> usize {
+        self.active.saturating_sub(self.hanging.set_aside)
+    }
+
     fn attempts_max(&self) -> usize {
         let Some(route) = &self.route else { return NO_ROUTE_ATTEMPTS };
         let share = if self.has_totals() { self.share.connections as usize } else { usize::MAX };
@@ -420,17 +449,17 @@ impl Destination {
     fn wait_for_connection(&mut self, now_ms: i64) -> Option<i64> {
         // Bounded from now on, in case the clock was set back.
         let bounded = |until_ms: i64, wait_max_ms: i64| until_ms.min(now_ms.saturating_add(wait_max_ms));
-        if self.idle == 0 && self.active >= self.connection_limit {
+        if self.idle == 0 && self.counted() >= self.connection_limit {
             self.connection_limit_until_ms = bounded(self.connection_limit_until_ms, CONNECTION_LIMIT_MS);
             if self.connection_limit_until_ms > now_ms {
                 return Some(self.connection_limit_until_ms);
             }
             // Try one more.
-            self.connection_limit = self.active + 1;
+            self.connection_limit = self.counted() + 1;
             self.connection_limit_until_ms = now_ms.saturating_add(CONNECTION_LIMIT_MS);
             return None;
         }
-        if self.active >= CONNECTIONS_FREE && self.ready.len() <= READY_PER_CONNECTION * self.active {
+        if self.counted() >= CONNECTIONS_FREE && self.ready.len() <= READY_PER_CONNECTION * self.counted() {
             let follows_until_ms = bounded(self.follows_until_ms.unwrap_or(i64::MAX), FOLLOWS_WITHIN_MS);
             self.follows_until_ms = Some(follows_until_ms);
             return (follows_until_ms > now_ms).then_some(follows_until_ms);
