@@ -124,12 +124,21 @@ impl Subscriber for Logs {
 
     fn event(&self, event: &Event<'_>) {
         let (mut message, mut fields) = (String::new(), String::new());
+        let (mut for_node, mut port) = (None, None);
         event.record(&mut |field: &Field, value: &dyn Debug| {
+            match field.name() {
+                "for_node" => for_node = Some(format!("{value:?}")),
+                "port" => port = format!("{value:?}").parse().ok(),
+                _ => {}
+            }
             let _ = match field.name() {
                 "message" => write!(message, "{value:?}"),
                 name => write!(fields, " {name}={value:?}"),
             };
         });
+        if let Some((for_node, port)) = for_node.zip(port) {
+            checks::detours::on_opened((Machine::running().ip(), port).into(), for_node.trim_matches('"'));
+        }
         let (target, level) = (event.metadata().target(), *event.metadata().level());
         let is_about_copies = target.contains("::shadow") || target.contains("::spool");
         let name = host::number_of(Machine::running().ip()).map(host::name).unwrap_or_default();

@@ -23,6 +23,7 @@ pub(crate) enum Check {
     Patient,
     Ndr,
     Timely,
+    Way,
     Progress,
     Clean,
     Orders,

@@ -1,6 +1,7 @@
 //! What the run knows about each message, and the checks of `docs/internals/simulation.md` that follow each event.
 
 pub(crate) mod claims;
+pub(crate) mod detours;
 mod epochs;
 mod lost;
 pub(crate) mod ndrs;
@@ -106,7 +107,10 @@ struct Recipient {
 /// What the next hop has received.
 #[derive(Default)]
 pub(crate) struct Arrival {
+    /// The node whose message it is.
     pub(crate) host: usize,
+    /// Another node has opened the connection.
+    pub(crate) is_carried: bool,
     pub(crate) port: u16,
     pub(crate) sender: String,
     pub(crate) recipients: Vec<String>,
@@ -254,13 +258,19 @@ pub(crate) fn on_sent(from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
         }
     } else if [next_hop::PORT, next_hop::OTHER_PORT].contains(&to.port()) {
         for line in text.split("\r\n") {
-            if line.starts_with("MAIL FROM:") {
+            if line.starts_with("EHLO ") {
+                detours::on_greeting(from);
+            } else if line.starts_with("MAIL FROM:") {
                 SENDING.with_borrow_mut(|sending| sending.insert(from, number_in(line)));
             } else if line == "."
                 && let Some(number) = SENDING.with_borrow_mut(|sending| sending.remove(&from)).flatten()
             {
                 Aim::EndOfMailData.happens_on(host);
-                repeats::on_end_of_mail_data(number, host);
+                match detours::owner_of(from) {
+                    // replication.md, "Rare duplicates": the owner has sent it earlier, and with its lease.
+                    Some(_) if detours::may_be_disturbed(number) => {}
+                    owner => repeats::on_end_of_mail_data(number, owner.unwrap_or(host)),
+                }
             }
         }
     }

@@ -6,7 +6,7 @@ use posthouse_simulated_machine::true_ms;
 use super::claims::{Check, fail};
 use super::reach::{self, Effect, RECORDED_MS, SETTLED_MS, Struck};
 use super::spool_format::Record;
-use super::{Arrival, Message, epochs, message, with_message};
+use super::{Arrival, Message, detours, epochs, message, with_message};
 use crate::host;
 use crate::journal;
 
@@ -14,6 +14,7 @@ use crate::journal;
 pub(super) struct Delivery {
     at_ms: u64,
     host: usize,
+    is_carried: bool,
     replied_ms: Option<u64>,
     /// The fault that has caused it, if it is a repeat.
     caused_by: Option<usize>,
@@ -57,13 +58,17 @@ pub(super) fn on_end_of_mail_data(number: usize, host: usize) {
 
 /// The check *twice*.
 pub(super) fn on_delivery(number: usize, recipient: &str, arrival: &Arrival) {
+    let is_disturbed = detours::may_be_disturbed(number);
     let (cause, is_repeat) = with_message(number, |message| {
         let place = message.recipients.iter().position(|one| one.address == recipient).expect("it was accepted");
-        let cause = cause(message, &message.recipients[place].deliveries, arrival.host);
+        let earlier = &message.recipients[place].deliveries;
+        let is_carried = arrival.is_carried || earlier.last().is_some_and(|last| last.is_carried);
+        let by_detour = (is_carried && is_disturbed).then_some(("a fault met its detour", None));
+        let cause = cause(message, earlier, arrival.host).or(by_detour);
         let (at_ms, caused_by) = (true_ms(), cause.and_then(|(_, fault)| fault));
         let (replied_ms, deliveries) =
             (arrival.reply_after_ms.map(|ms| at_ms + ms), &mut message.recipients[place].deliveries);
-        deliveries.push(Delivery { at_ms, host: arrival.host, replied_ms, caused_by });
+        deliveries.push(Delivery { at_ms, host: arrival.host, is_carried: arrival.is_carried, replied_ms, caused_by });
         (cause, deliveries.len() > 1)
     });
     match cause {

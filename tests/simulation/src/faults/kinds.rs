@@ -54,7 +54,8 @@ kinds! {
         Cut: InterruptsAll, Isolate: Interrupts, Reset: Interrupts, SlowLink: InterruptsAll,
 
         Burst: Nothing, Flood: InterruptsAll, HopDefers: Nothing, HopIsSlow: Nothing, HopIsSilent: Nothing,
-        HopIsGone: Nothing, HopIsDown: Nothing,
+        HopIsGone: Nothing, HopIsDown: Nothing, HopHangs: Nothing, HopHangsForOne: Nothing,
+        HopRefusesOne: Nothing,
 
         Drain: Nothing, MoveQueue: Moves, Remove: Leaves, Label: Nothing, CopiesUnwanted: Uncopies,
         Withdraw: Nothing, Hold: Nothing, Delete: Nothing, Redirect: Nothing, Bounce: Nothing,
@@ -90,6 +91,7 @@ impl Kind {
         match self {
             Resend | ResendElsewhere | Purge | SmallBound => keeps_failed,
             CopyRots | Cut | Isolate | SlowLink | MoveQueue | Remove | RemoveByForce => nodes > 1,
+            HopHangsForOne | HopRefusesOne => nodes > 1,
             JoinAgain | RemoveDead => nodes > 2,
             // It needs the long pull that its story prepares.
             DestroyInPull => false,

@@ -159,6 +159,18 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
         Kind::HopIsSilent => strike.with_mood(Mood::IsSilent).await,
         Kind::HopIsGone => strike.with_mood(Mood::IsGone).await,
         Kind::HopIsDown => strike.with_mood(Mood::IsDown).await,
+        Kind::HopHangs => {
+            let mood = Mood::hangs(&mut strike.random);
+            strike.with_mood(mood).await;
+        }
+        Kind::HopHangsForOne => {
+            let mood = Mood::hangs(&mut strike.random);
+            strike.with_mood_for_one(mood).await;
+        }
+        Kind::HopRefusesOne => {
+            let mood = Mood::refuses(&mut strike.random);
+            strike.with_mood_for_one(mood).await;
+        }
         _ => procedures::strike(strike).await?,
     }
     Ok(())
@@ -310,6 +322,15 @@ impl Strike {
         if !self.host.is_cut_off.get() {
             set(false);
         }
+    }
+
+    async fn with_mood_for_one(&self, mood: Mood) {
+        next_hop::single_out(Some((self.host.number, mood)));
+        sleep(self.lasts_ms).await;
+        if self.world.plan.is_story_alone {
+            checks::detours::while_one_is_shut_out();
+        }
+        next_hop::single_out(None);
     }
 
     async fn with_mood(&self, mood: Mood) {

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use posthouse_runtime::shutdown::Scope;
 use posthouse_simulated_machine::net::{TcpListener, TcpStream};
+use posthouse_simulated_machine::random::Random;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use super::{OUTSIDE, number_in};
-use crate::checks::{self, Arrival, ndrs};
+use crate::checks::{self, Arrival, detours, ndrs};
 use crate::host;
 
 pub(crate) const PORT: u16 = 2525;
@@ -39,10 +40,27 @@ pub(crate) enum Mood {
     IsGone,
     /// It closes each connection, and greets no more.
     IsDown,
+    /// It replies to this command when its mood has changed.
+    HangsAt(&'static str),
+    /// It does not relay.
+    RefusesRecipients,
+    RefusesData,
+}
+
+impl Mood {
+    pub(crate) fn hangs(random: &mut Random) -> Self {
+        Self::HangsAt(["EHLO", "MAIL", "RCPT", "DATA"][random.below(4)])
+    }
+
+    pub(crate) fn refuses(random: &mut Random) -> Self {
+        [Self::RefusesRecipients, Self::RefusesRecipients, Self::RefusesData, Self::IsDown][random.below(4)]
+    }
 }
 
 thread_local! {
     static MOOD: Cell<Mood> = const { Cell::new(Mood::Works) };
+    /// A machine that it treats in another way than the others.
+    static SINGLED_OUT: Cell<Option<(usize, Mood)>> = const { Cell::new(None) };
     static IS_LATER: Cell<bool> = const { Cell::new(false) };
     /// The messages that are deferred no more.
     static PASSING: RefCell<BTreeSet<usize>> = const { RefCell::new(BTreeSet::new()) };
@@ -50,6 +68,14 @@ thread_local! {
 
 pub(crate) fn set_mood(mood: Mood) {
     MOOD.set(mood);
+}
+
+pub(crate) fn single_out(machine: Option<(usize, Mood)>) {
+    SINGLED_OUT.set(machine);
+}
+
+fn mood_for(machine: usize) -> Mood {
+    SINGLED_OUT.get().filter(|(number, _)| *number == machine).map_or_else(|| MOOD.get(), |(_, mood)| mood)
 }
 
 pub(crate) fn take_everything() {
@@ -78,27 +104,35 @@ pub(crate) async fn serve() {
 
 async fn session(stream: TcpStream, peer: SocketAddr, port: u16) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
-    let mut arrival = Arrival { host: host::number_of(peer.ip()).unwrap_or(0), port, ..Arrival::default() };
+    let machine = host::number_of(peer.ip()).unwrap_or(0);
+    let mut arrival = Arrival { port, ..Arrival::default() };
     let mut reply = "220 hop.example";
     loop {
         // A message that has arrived still gets its reply.
-        if MOOD.get() == Mood::IsDown && reply != QUEUED {
+        if mood_for(machine) == Mood::IsDown && reply != QUEUED {
             return Ok(());
         }
         stream.write_all(format!("{reply}\r\n").as_bytes()).await?;
         let line = read_line(&mut stream).await?;
         let address = line.split(['<', '>']).nth(1).unwrap_or_default().to_owned();
+        while matches!(mood_for(machine), Mood::HangsAt(verb) if line.starts_with(verb)) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
         reply = match line.get(..4).unwrap_or_default() {
             "EHLO" => "250-hop.example\r\n250-PIPELINING\r\n250 8BITMIME",
             "MAIL" => {
                 (arrival.sender, arrival.recipients) = (address, Vec::new());
+                let owner = detours::owner_of(peer);
+                (arrival.host, arrival.is_carried) = (owner.unwrap_or(machine), owner.is_some());
                 "250 2.1.0 OK"
+            }
+            "RCPT" if mood_for(machine) == Mood::RefusesRecipients => {
+                note_refusal(&arrival, &line);
+                "550 5.7.54 Unable to relay"
             }
             "RCPT" if MOOD.get() == Mood::Defers || !takes(&address) => "450 4.2.1 The mailbox is busy",
             "RCPT" if address.ends_with(NEVER) && !checks::are_kept_sent() => {
-                if let Some(number) = number_in(&line).filter(|_| arrival.sender.is_empty()) {
-                    ndrs::on_refusal(number);
-                }
+                note_refusal(&arrival, &line);
                 "550 5.1.1 No such user"
             }
             "RCPT" => {
@@ -106,6 +140,12 @@ async fn session(stream: TcpStream, peer: SocketAddr, port: u16) -> io::Result<(
                 "250 2.1.5 OK"
             }
             "DATA" if arrival.recipients.is_empty() => "554 5.5.1 No valid recipients",
+            "DATA" if mood_for(machine) == Mood::RefusesData => {
+                stream.write_all(b"354 Go on\r\n").await?;
+                while read_line(&mut stream).await? != ".\r\n" {}
+                note_refusal(&arrival, &format!("<{}", arrival.recipients[0]));
+                "550 5.7.26 Unauthenticated mail"
+            }
             "DATA" => {
                 tokio::time::sleep(Duration::from_millis(delay_ms())).await;
                 stream.write_all(b"354 Go on\r\n").await?;
@@ -115,6 +155,13 @@ async fn session(stream: TcpStream, peer: SocketAddr, port: u16) -> io::Result<(
             "QUIT" => return stream.write_all(b"221 2.0.0 Bye\r\n").await,
             _ => "250 2.0.0 OK",
         };
+    }
+}
+
+/// `recipient` is in angle brackets.
+fn note_refusal(arrival: &Arrival, recipient: &str) {
+    if let Some(number) = number_in(recipient).filter(|_| arrival.sender.is_empty()) {
+        ndrs::on_refusal(number);
     }
 }
 

@@ -377,6 +377,21 @@ pub(crate) const INSIDE: &[Story] = &[
         ..ANY
     },
     Story {
+        name: "the next hop refuses one node",
+        steps: &[(2, HopRefusesOne, Hero, 130), (3, Burst, Hero, 0)],
+        ..ANY
+    },
+    Story {
+        name: "the next hop hangs for one node",
+        steps: &[(2, HopHangsForOne, Hero, 130), (3, Burst, Hero, 0)],
+        ..ANY
+    },
+    Story {
+        name: "mail flows, and then the next hop hangs",
+        steps: &[(70, HopHangs, Hero, 95), (71, Burst, Hero, 0)],
+        ..ANY
+    },
+    Story {
         name: "the next hop defers everything",
         steps: &[(5, HopDefers, Hero, 95), (6, Burst, Hero, 0), (8, Burst, Hero, 0)],
         ..ANY
