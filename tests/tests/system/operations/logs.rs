@@ -310,8 +310,9 @@ fn the_settings_for_splunk_fit_a_line() {
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let root = TempDir::new().unwrap();
     let _node = start_node(root.path(), "n1", &format!("tcp://{}", server.local_addr().unwrap()));
-    let mut line = String::new();
-    BufReader::new(server.accept().unwrap().0).read_line(&mut line).unwrap();
+    // A warning about this machine's limits may come first.
+    let mut lines = BufReader::new(server.accept().unwrap().0).lines().map(Result::unwrap);
+    let line = lines.find(|line| line.contains(FIRST)).unwrap();
 
     let settings = block("Splunk", "ini");
     let setting = |name: &str| {
