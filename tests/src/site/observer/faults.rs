@@ -100,7 +100,7 @@ impl Observer {
     }
 
     /// Without a cache, so that devices depend on the directory.
-    fn add_directory(&self, number: u64) {
+    pub fn add_directory(&self, number: u64) {
         let url = self.directory.url.replace("localhost", &format!("r{number}.hops.example"));
         self.site.machine("n1").run(&format!(
             "posthousectl directory add r{number} --kind ldap --server {url} --tls-ca-file directory-ca.crt \
@@ -218,9 +218,9 @@ impl Observer {
     }
 
     /// Ends all faults of connections.
-    pub(super) fn mend_connections(&self) {
-        for machine in MACHINES {
-            self.nft(machine, "flush table ip faults");
+    pub fn mend_connections(&self) {
+        for machine in self.site.machines() {
+            self.nft(&machine.name, "flush table ip faults");
         }
         self.impostors.hang_up();
         self.mailbox.hang_up();

@@ -1,7 +1,9 @@
 //! The table of faults: if mail does not flow, the cluster says so, whatever the cause.
 //! [`posthouse_tests::site::observer`] has the cells and the rules.
 
-use posthouse_tests::site::Site;
+use posthouse_tests::site::{Site, hop_address, join_line};
+
+use super::setup::INSTALL;
 use posthouse_tests::site::observer::{Failure, Fault, Observer, Part, Reach, table};
 
 /// No node is left that could tell. `docs/monitoring.md` asks for a probe from outside.
@@ -26,7 +28,7 @@ fn a_few_faults_are_told() {
     let cells = [
         Fault(Part::OauthSecret, Failure::Wrong, Reach::All),
         Fault(Part::Mx, Failure::Error, Reach::All),
-        Fault(Part::SmartHost, Failure::Dropped, Reach::One),
+        Fault(Part::SmartHost, Failure::Dropped, Reach::All),
         Fault(Part::FrontToNode, Failure::Refused, Reach::All),
     ];
     are_told(&observer, &cells);
@@ -98,6 +100,31 @@ fn mail_takes_a_way_that_works() {
     let mut cells = table(&ROUTE_PARTS);
     cells.retain(|fault| fault.leaves_a_way());
     are_told(&observer, &cells);
+}
+
+#[test]
+#[ignore = "full: CI has a node that joins in nodes_that_cannot_deliver, without setup and directories"]
+fn setup_names_the_way_that_a_new_machine_lacks() {
+    let Some(mut observer) = Observer::start() else { return };
+    let [route, directory] = [(); 2].map(|()| observer.number());
+    observer.add_route(route, "--to HOST:25");
+    observer.add_directory(directory);
+    let token = observer.site.machine("n1").run("posthousectl cluster join-token create");
+    observer.site.add_machine("n4", "10.20.0.14").run(INSTALL);
+    let denial = Fault(Part::SmartHost, Failure::DeniesRelay, Reach::One);
+    observer.break_connections("n4", &hop_address(route).to_string(), "25", denial);
+    let closed = Fault(Part::Directory, Failure::Refused, Reach::One);
+    observer.break_connections("n4", &hop_address(directory).to_string(), "1-65535", closed);
+
+    let n4 = observer.site.machine("n4");
+    let printed = n4.run(&format!("{} 2>&1", join_line(&token)));
+    println!("{printed}");
+    for words in [&format!("route r{route} and directory r{directory}"), "Unable to relay", "must allow 10.20.0.14"] {
+        assert!(printed.contains(words), "{words}");
+    }
+    n4.fails("curl --fail --silent http://127.0.0.1:9180/readyz");
+    observer.mend_connections();
+    n4.until("curl --fail --silent http://127.0.0.1:9180/readyz");
 }
 
 /// `POSTHOUSE_CELLS` may have a regular expression for the cells to run, such as `Mx .* All`.

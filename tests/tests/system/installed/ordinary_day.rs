@@ -67,6 +67,17 @@ fn an_ordinary_day_rings_no_pager() {
     println!("ORDINARY {} minutes, {sent} messages, {} not accepted", began.elapsed().as_secs() / 60, failed.len());
     assert!(failed.iter().all(|message| message.refusal.is_some()) && failed.len() < sent / 10, "{failed:?}");
 
+    for machine in observer.site.machines() {
+        let log = machine.run("sudo journalctl -o cat -u posthouse-node");
+        assert!(log.contains("this node is ready"), "{log}");
+        let takes_detour = |line: &&str| line.contains("mail leaves through another node");
+        // A machine reaches the dead domain for a moment after its boot.
+        let detours = log.lines().filter(takes_detour).filter(|line| !line.contains(&format!("gone.r{dead}")));
+        let reactions: Vec<&str> =
+            detours.chain(log.lines().filter(|line| line.contains("this node cannot"))).collect();
+        assert_eq!(reactions, [""; 0], "{}", machine.name);
+    }
+
     // The pager works.
     observer.site.machines().for_each(|machine| drop(machine.run("sudo systemctl stop posthouse-front")));
     posthouse_tests::until(posthouse_tests::site::SOON, "an alert", || {
