@@ -83,8 +83,8 @@ impl Flow {
     }
 
     /// The longest time that an accepted message has taken, or has been under way. A message does not count while a node
-    /// must wait for the reply to its data.
-    pub fn longest_wait_since(&self, since: Instant) -> Duration {
+    /// must wait for the reply to its data, nor do so many messages that `may_fail`.
+    pub fn longest_wait_since(&self, since: Instant, may_fail: usize) -> Duration {
         let messages = self.messages.lock().unwrap();
         let accepted = messages.iter().filter(|message| message.sent >= since && message.is_accepted);
         let waits = accepted.filter(|message| !self.mailbox.owes_reply(&message.recipient)).map(|message| {
@@ -93,7 +93,9 @@ impl Flow {
                 .unwrap_or_else(Instant::now)
                 .saturating_duration_since(message.sent)
         });
-        waits.max().unwrap_or_default()
+        let mut waits: Vec<Duration> = waits.collect();
+        waits.sort_unstable();
+        waits.into_iter().nth_back(may_fail).unwrap_or_default()
     }
 
     /// How many of the newest messages have arrived without a gap. The very last message may be under way.

@@ -199,7 +199,7 @@ impl<'a> Trial<'a> {
 
     fn look_at_mail(&mut self, began: Instant) {
         if self.stage.fault.leaves_a_way() {
-            let waits = self.stage.flows.iter().map(|flow| flow.longest_wait_since(began));
+            let waits = self.stage.flows.iter().map(|flow| flow.longest_wait_since(began, self.stage.fault.may_fail()));
             self.finding.longest_wait = waits.chain(self.finding.longest_wait).max();
         }
         // Rule 5 judges the messages that are late while a way works.

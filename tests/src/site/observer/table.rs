@@ -94,10 +94,14 @@ pub fn table(parts: &[Part]) -> Vec<Fault> {
 impl Fault {
     /// Whether accepted mail can still leave: by another smart host, or by another node.
     pub fn leaves_a_way(self) -> bool {
+        self.0 == Part::PreferredHost || self.2 == Reach::One
+    }
+
+    /// The messages that may fail nonetheless. Each node takes the first two refusals of a block for bad messages.
+    pub(super) fn may_fail(self) -> usize {
         match self {
-            // That is a block, or a series of bad messages.
-            Self(Part::PreferredHost, Failure::Error | Failure::DeniesRelay, Reach::All) => false,
-            Self(part, _, reach) => part == Part::PreferredHost || reach == Reach::One,
+            Self(Part::PreferredHost, Failure::Error | Failure::DeniesRelay, Reach::All) => 2 * super::MACHINES.len(),
+            _ => 0,
         }
     }
 }

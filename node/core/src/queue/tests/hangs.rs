@@ -46,6 +46,28 @@ async fn the_standby_gets_the_mail_of_a_host_that_takes_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_block_lasts_while_the_standby_takes_the_mail() {
+    let (dir, scope) = (tempfile::tempdir().unwrap(), Scope::new());
+    let blocking = FakeReplies { after_dot: "550 5.7.26 this mail is unauthenticated", ..FakeReplies::default() };
+    let sick = FakeNextHop::start(&scope, blocking).await;
+    // A block holds for all ports of a host.
+    let well = FakeNextHop::start_on(&scope, "127.0.0.2:0".parse().unwrap(), FakeReplies::default()).await;
+    let test = start(dir.path(), route_to(&[sick.addr, well.addr])).await;
+    for recipient in recipients(9) {
+        let envelope = Envelope::new(
+            ReversePath::try_from("scan@corp.example".to_owned()).unwrap(),
+            [ForwardPath::try_from(recipient).unwrap()],
+        );
+        test.put_new(MESSAGE, NewMessage { user: Some("scanner".to_owned()), ..new_message(envelope) }).await;
+        test.emptied().await;
+    }
+    // The first messages are taken for bad messages.
+    assert!(well.taken().iter().filter(|taken| taken.from == "scan@corp.example").count() >= 7);
+    test.stop().await;
+    scope.end();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_messages_that_await_their_reply_stay_with_a_host_that_hangs() {
     for changes_route in [false, true] {
         let (dir, scope) = (tempfile::tempdir().unwrap(), Scope::new());

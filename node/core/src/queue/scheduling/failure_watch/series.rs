@@ -30,6 +30,8 @@ struct Series {
     is_about_recipient: bool,
     /// The last accepted message outside the scope. It shows that the route is not blocked.
     other_accepted: Option<MailScope>,
+    /// Another smart host takes its mail, so that no message waits although the block lasts.
+    is_bypassed: bool,
 }
 
 impl AllSeries {
@@ -65,8 +67,12 @@ impl AllSeries {
     pub(super) fn accepted(&mut self, message: &Answered<'_>) -> bool {
         let mut ends_block = false;
         self.0.retain_mut(|series| {
+            if series.next_hop != message.next_hop {
+                series.is_bypassed |= series.is_block() && series.scope.contains_kind(&message.scope);
+                return true;
+            }
             // A message that was under way when the block began says nothing about its end.
-            if series.next_hop != message.next_hop || series.is_block() && message.began_ms < series.since_ms {
+            if series.is_block() && message.began_ms < series.since_ms {
                 return true;
             }
             let is_over = series.scope.contains_kind(&message.scope);
@@ -79,7 +85,7 @@ impl AllSeries {
 
     /// Forgets the blocks, when no message waits for them any more.
     pub(super) fn forget_blocks(&mut self) {
-        self.0.retain(|series| !series.is_block());
+        self.0.retain(|series| !series.is_block() || series.is_bypassed);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -98,6 +104,7 @@ impl Series {
             refused_ms: now_ms,
             is_about_recipient: true,
             other_accepted: None,
+            is_bypassed: false,
         }
     }
 
