@@ -15,6 +15,8 @@ use super::{Answered, MailScope, REFUSED_RETRY_MS};
 pub(in crate::queue) const PROBE_MS: i64 = 60_000;
 /// Groups of one route at most. Further messages share one group until there is room.
 const GROUPS_MAX: usize = 1000;
+/// Times of accepted mail that a group keeps.
+const ACCEPTED_MAX: usize = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
@@ -34,8 +36,9 @@ pub(super) struct Group {
     pub(super) last: LastRefusal,
     /// Since when the next hop has accepted no mail of the group's kind; `None` if it has since the last refusal.
     pub(super) refused_since_ms: Option<i64>,
-    /// When the last new message of the group's kind began that was accepted.
-    accepted_ms: Option<i64>,
+    refused_ms: i64,
+    /// When new messages of the group's kind began that were accepted: the first after each of the last refusals.
+    accepted_ms: VecDeque<i64>,
     /// The same for a new message of any client to the group's domain, with its recipients there.
     domain_accepted: Option<(i64, RecipientsDigest)>,
     /// Messages that were accepted after they had waited here.
@@ -92,6 +95,7 @@ impl Waiting {
             group.quiet_until_ms = now_ms.saturating_add(REFUSED_RETRY_MS);
         }
         group.refused_since_ms.get_or_insert(now_ms);
+        group.refused_ms = now_ms;
         group.remove(message.id);
         group.messages.insert(message.id, Refusal { at_ms: now_ms, passed: group.passed });
         group.turns.insert((now_ms, message.id));
@@ -101,7 +105,7 @@ impl Waiting {
     /// Whether the next hop has accepted mail of the same kind between the last refusal of a message and this attempt.
     pub(super) fn is_passed_over(&self, message: &Answered<'_>) -> bool {
         let Some((group, refusal)) = self.last_refusal(message) else { return false };
-        let by_new_mail = group.accepted_ms.is_some_and(|at_ms| (refusal.at_ms..=message.began_ms).contains(&at_ms));
+        let by_new_mail = group.accepted_ms.iter().any(|at_ms| (refusal.at_ms..=message.began_ms).contains(at_ms));
         // A few accepted probes among many messages are what a limit with little room looks like.
         let by_probes = group.passed - refusal.passed >= group.messages.len();
         by_new_mail || by_probes
@@ -147,7 +151,7 @@ impl Waiting {
             group.passed += 1;
             group.quiet_until_ms = 0;
         } else {
-            group.accepted_ms = Some(message.began_ms);
+            group.note_new_mail(message.began_ms);
             self.add_probes(Some(&kind), 1);
         }
     }
@@ -245,6 +249,17 @@ impl Waiting {
 }
 
 impl Group {
+    /// A later message must not replace the time, or mail that is accepted during a probe would save that probe.
+    fn note_new_mail(&mut self, began_ms: i64) {
+        if self.accepted_ms.back().is_some_and(|last_ms| (self.refused_ms..=began_ms).contains(last_ms)) {
+            return;
+        }
+        if self.accepted_ms.len() == ACCEPTED_MAX {
+            self.accepted_ms.pop_front();
+        }
+        self.accepted_ms.push_back(began_ms);
+    }
+
     pub(super) fn len(&self) -> usize {
         self.messages.len()
     }
