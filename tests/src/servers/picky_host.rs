@@ -35,6 +35,8 @@ struct Notes {
     treatments: BTreeMap<String, Treatment>,
     /// For each recipient, the nodes that have sent its message.
     arrivals: BTreeMap<String, Vec<String>>,
+    /// The recipients of transactions that hang.
+    unanswered: Vec<String>,
 }
 
 impl PickyHost {
@@ -60,6 +62,11 @@ impl PickyHost {
         self.notes.lock().unwrap().arrivals.get(recipient).cloned().unwrap_or_default()
     }
 
+    /// The recipients of the transactions that hang.
+    pub fn unanswered(&self) -> Vec<String> {
+        self.notes.lock().unwrap().unanswered.clone()
+    }
+
     fn serve(&self, mut stream: TcpStream) -> Result<()> {
         stream.set_nodelay(true)?;
         stream.say("220 hub.corp.example ESMTP")?;
@@ -81,6 +88,7 @@ impl PickyHost {
             let reply = match (verb, notes.treatments.get(&node).copied().unwrap_or(Treatment::Serves)) {
                 (_, Treatment::Closes) => return Ok(()),
                 (_, Treatment::HangsAt(step)) if step == verb => {
+                    notes.unanswered.append(&mut recipients);
                     drop(notes);
                     return std::io::copy(&mut stream, &mut std::io::sink()).map(drop);
                 }

@@ -87,6 +87,7 @@ pub(crate) async fn test(context: &Context, request: v1::TestRouteRequest) -> Re
         }
     }
     reply.results.sort_by(|one, other| one.node.cmp(&other.node));
+    note_detour(&mut reply);
     warnings.extend(nodes_to_allow(&view.state, route, &reply.results));
     warnings.extend(refused_names(&reply.results).map(|warning| with_other_ehlo_name(warning, &route.name)));
     reply.warnings = warnings.iter().map(ToString::to_string).collect();
@@ -168,6 +169,15 @@ fn add_other_node(reply: &mut v1::TestRouteReply, mut other: v1::TestRouteReply)
         reply.verdict = format!("on {}, it {}", other.node, other.verdict);
     }
     reply.results.extend(other.results.pop());
+}
+
+/// Mail that fails on some nodes only leaves through another node. The test still fails, because that should be mended.
+fn note_detour(reply: &mut v1::TestRouteReply) {
+    let working = reply.results.iter().find(|result| result.ok);
+    let failing = reply.results.iter().find(|result| !result.ok && result.failed_at() != TestStage::Login);
+    let Some((working, failing)) = working.zip(failing) else { return };
+    reply.is_returned = false;
+    reply.verdict = format!("on {}, it needs a detour through {}: {}", failing.node, working.node, failing.detail);
 }
 
 /// The result of this node.

@@ -73,9 +73,8 @@ pub async fn watch_way_out(context: Arc<Context>, has_joined: bool, tell: impl F
 /// By MX, some domain refuses some node on most days.
 fn serves_all_routes(answer: &v1::MemberStatusReply) -> bool {
     let mut flows = answer.mail.iter().flat_map(|mail| &mail.routes).filter_map(|route| route.flow.as_ref());
-    let has_trouble = |flow: &v1::RouteFlow| {
-        flow.detour.as_ref().is_some_and(|detour| detour.is_shut_out || !flow.smart_hosts.is_empty())
-    };
+    let has_trouble =
+        |flow: &v1::RouteFlow| flow.needs_detour || flow.detour.as_ref().is_some_and(|detour| detour.is_shut_out);
     answer.ready && !flows.any(has_trouble)
 }
 

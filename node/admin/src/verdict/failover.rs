@@ -1,5 +1,5 @@
 //! May one machine fail? Votes and copies are judged with the members. This file has what else a machine takes with it:
-//! its front, and its share of the room for copies. None of this is a mail risk.
+//! its front, its ways out, and its share of the room for copies. None of this is a mail risk.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use posthouse_proto::words::NodeState;
 use posthouse_runtime::hosts::{Hosts, host_and_port};
 use tonic::Status;
 
-use super::pods;
+use super::{pods, ways_out};
 use crate::cluster::safety::{self, Safety};
 use crate::context::Context;
 use crate::risk_words::listed;
@@ -32,8 +32,12 @@ enum Standby {
 /// The answer to `CheckNode`. What only concerns the whole machine is no obstacle for a restart of the node.
 pub(crate) async fn check(context: &Context, request: v1::CheckNodeRequest) -> Result<v1::CheckNodeReply, Status> {
     let Safety { node, mut obstacles, cost } = safety::check(context, &request).await?;
+    let view = context.view();
+    let (status, answers, _) = members::survey(context, &view).await;
+    let survey = Survey { state: &view.state, status: &status, answers: &answers };
+    obstacles.extend(ways_out::only_through(&survey, &node));
     if request.whole_machine.unwrap_or(true) {
-        obstacles.extend(of_machine(context, &node).await);
+        obstacles.extend(of_machine(&survey, &node).await);
     }
     pods::adapt(&mut obstacles);
     Ok(v1::CheckNodeReply {
@@ -45,15 +49,11 @@ pub(crate) async fn check(context: &Context, request: v1::CheckNodeRequest) -> R
 }
 
 /// The obstacles for a stop of the machine of `node`, beyond those for the node.
-async fn of_machine(context: &Context, node: &str) -> Vec<Warning> {
-    let view = context.view();
-    let (status, answers, _) = members::survey(context, &view).await;
-    let Some(member) = status.members.iter().find(|member| member.name == node) else { return Vec::new() };
+async fn of_machine(survey: &Survey<'_>, node: &str) -> Vec<Warning> {
+    let Some(member) = survey.status.members.iter().find(|member| member.name == node) else { return Vec::new() };
     let host = host_and_port(&member.address).map_or("", |(host, _)| host);
     let addresses = Hosts::system().addresses(host).await.unwrap_or_default();
-
-    let survey = Survey { state: &view.state, status: &status, answers: &answers };
-    last_front(&status, member, &addresses).into_iter().chain(lack_of_room(&survey, member)).collect()
+    last_front(survey.status, member, &addresses).into_iter().chain(lack_of_room(survey, member)).collect()
 }
 
 /// Whether the virtual IP would be lost with the machine of one member.

@@ -42,13 +42,33 @@ fn of_detour(survey: &Survey<'_>, member: &v1::Member, route: &str, detour: &v1:
         .remedy("with one of its recipients", command!("posthousectl route test ADDRESS --connect"))
 }
 
-/// A smart host that hangs, while the route's mail leaves.
+/// The obstacles for a stop of `node`, if all other nodes need it to deliver on a route.
+pub(super) fn only_through(survey: &Survey<'_>, node: &str) -> Vec<Warning> {
+    let has_detour = |answer: &v1::MemberStatusReply, route: &str| {
+        let mut flows = answer.mail.iter().flat_map(|mail| &mail.routes).filter(|one| one.route == route);
+        let detour = flows.find_map(|one| one.flow.as_ref()?.detour.as_ref());
+        detour
+            .is_some_and(|detour| detour.is_shut_out || survey.state.routes.get(route).is_some_and(|one| !one.value.mx))
+    };
+    // A witness has no mail of its own, and so has never tried.
+    let others: Vec<_> = survey.answered().filter(|(member, _)| member.name != node && !member.is_witness).collect();
+    let is_needed = |route: &&String| !others.is_empty() && others.iter().all(|(_, answer)| has_detour(answer, route));
+    let obstacle = |route: &String| {
+        Warning::new(WarningKind::Detour, format!("{node} is the last node that can deliver on route {route}"))
+            .because("the mail of the other nodes leaves through it, and would wait")
+            .about("route", route)
+            .remedy("for the addresses to allow", command!("posthousectl status"))
+    };
+    survey.state.routes.keys().filter(is_needed).map(obstacle).collect()
+}
+
+/// A smart host that hangs, or has just done so, while the route's mail leaves.
 pub(super) fn of_hang(route: &str, node: &str, hang: &v1::Hang) -> Option<Warning> {
     let summary = format!("a smart host of route {route} hangs");
     let warning = Warning::new(WarningKind::NextHopHangs, summary)
         .because(format!("{}, on {node}", in_words(hang)))
         .about(NEXT_HOP, &hang.next_hop)
-        .remedy("for the messages that await its reply", command!("posthousectl queue list --state active"));
+        .remedy("", command!("posthousectl route show", route));
     (hang.secs >= HANG_SECS_MIN).then_some(warning)
 }
 

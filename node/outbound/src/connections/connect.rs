@@ -330,8 +330,8 @@ impl Outbound {
         self.find_connection(route, mx_domain, &[], self.tls_context(route, mx_domain, None, true)).await
     }
 
-    /// As [`Outbound::connect`], also to next hops that are skipped now. For a route that works on another node, so that
-    /// its secret is known to be right.
+    /// As [`Outbound::connect`], also to next hops that are skipped now. A refused password or secret is not sent again
+    /// before its time.
     ///
     /// # Errors
     /// As [`Outbound::connect`].
@@ -343,7 +343,9 @@ impl Outbound {
         route: &SendConnector,
         mx_domain: Option<&Domain>,
     ) -> Result<Connection, NoConnection> {
-        self.tokens.retry_now(&route.name);
+        if !self.tokens.needs_fix(&route.name) {
+            self.tokens.retry_now(&route.name);
+        }
         self.health.end_skips(&route.name, Instant::now());
         self.connect(route, mx_domain).await
     }
@@ -493,6 +495,7 @@ impl Outbound {
             search.is_called_off = true;
             return Err(error.into_reply());
         }
+        watch.failed_to_open(Instant::now());
         // An address without a network route costs no time: a machine without IPv6 knows at once.
         search.tried += usize::from(!matches!(error, OpenError::NoNetworkRoute(_)));
         let had_less_time = match error {

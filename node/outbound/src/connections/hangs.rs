@@ -63,6 +63,8 @@ struct Watched {
 struct Trouble {
     since: Instant,
     avoided_until: Instant,
+    /// What the last connection waited for, if it hung.
+    step: Option<&'static str>,
 }
 
 /// What a connection waits for.
@@ -203,7 +205,7 @@ impl Hangs {
                     route: key.route.clone(),
                     mx_domain: watched.mx_domain.clone(),
                     next_hop: hop.label.clone(),
-                    step: wait.phase.map_or("the connection", Phase::as_str),
+                    step: wait.step(),
                     since: wait.since,
                     is_detour: key.is_detour,
                     is_stalled,
@@ -213,6 +215,25 @@ impl Hangs {
         }
         all.sort_by_key(|hang| hang.since);
         all
+    }
+
+    /// The next hops that are avoided after a hang, each as a hang that began with its trouble.
+    #[must_use]
+    pub fn avoided(&self, now: Instant) -> Vec<Hang> {
+        let of_hop = |(key, hop): (&Key, &Hop)| {
+            let trouble = hop.trouble.filter(|trouble| !key.is_detour && now < trouble.avoided_until)?;
+            Some(Hang {
+                route: key.route.clone(),
+                mx_domain: None,
+                next_hop: hop.label.clone(),
+                step: trouble.step?,
+                since: trouble.since,
+                is_detour: false,
+                is_stalled: true,
+                is_set_aside: true,
+            })
+        };
+        self.lock().by_key.iter().filter_map(of_hop).collect()
     }
 
     /// Forgets past trouble. Connections that hang still count.
@@ -231,7 +252,19 @@ fn own_key(route: &str, addr: SocketAddr) -> Key {
     Key { route: route.to_owned(), addr, is_detour: false }
 }
 
+impl Wait {
+    fn step(self) -> &'static str {
+        self.phase.map_or("the connection", Phase::as_str)
+    }
+}
+
 impl Hop {
+    fn note_trouble(&mut self, since: Instant, step: Option<&'static str>, now: Instant) {
+        let since = self.trouble.map_or(since, |trouble| trouble.since);
+        let lasted = now.saturating_duration_since(since);
+        self.trouble = Some(Trouble { since, avoided_until: now + lasted.clamp(AVOIDED_MIN, AVOIDED_MAX), step });
+    }
+
     fn hanging(&self) -> usize {
         self.connections.values().filter(|watched| watched.hang.is_some()).count()
     }
@@ -312,15 +345,23 @@ impl Watch {
         self.change(|hop| {
             let takes_mail = hop.takes_mail(now);
             let watched = hop.connections.entry(self.number).or_default();
-            let has_hung = watched.hang.take().is_some();
+            let hang = watched.hang.take();
             let is_late = now.saturating_duration_since(since) >= self.deadlines.hang;
             if is_delivered && !is_late {
                 hop.works_until = hop.works_until.max(Some(now + self.deadlines.hang));
                 hop.trouble = None;
-            } else if !takes_mail && (is_late || is_broken && !has_hung) {
-                let since = hop.trouble.map_or(since, |trouble| trouble.since);
-                let lasted = now.saturating_duration_since(since);
-                hop.trouble = Some(Trouble { since, avoided_until: now + lasted.clamp(AVOIDED_MIN, AVOIDED_MAX) });
+            } else if !takes_mail && (is_late || is_broken && hang.is_none()) {
+                hop.note_trouble(since, hang.map(Wait::step), now);
+            }
+        });
+    }
+
+    /// The connection could not be opened. A next hop that does not even accept it is skipped for other reasons.
+    pub(crate) fn failed_to_open(&self, now: Instant) {
+        self.change(|hop| {
+            let hang = hop.connections.entry(self.number).or_default().hang;
+            if let Some(wait) = hang.filter(|wait| wait.phase.is_some() && !hop.takes_mail(now)) {
+                hop.note_trouble(wait.since, Some(wait.step()), now);
             }
         });
     }

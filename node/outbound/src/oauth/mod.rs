@@ -84,6 +84,12 @@ impl Tokens {
         slot
     }
 
+    /// Whether the endpoint has refused the last request of a route, so that an administrator must act.
+    #[must_use]
+    pub fn needs_fix(&self, route: &str) -> bool {
+        self.slots().get(route).is_some_and(|slot| slot.state().needs_fix())
+    }
+
     /// Lets the next connection request a token at once, whatever failed before.
     pub(super) fn retry_now(&self, route: &str) {
         if let Some(slot) = self.slots().get(route) {

@@ -46,6 +46,7 @@ pub(super) struct TokenState {
 
 struct Failure {
     why: String,
+    needs_fix: bool,
     count: u32,
     retry_at: Instant,
 }
@@ -96,8 +97,13 @@ impl TokenState {
             Retry::Soon => doubled,
             Retry::After(wanted) => wanted.min(RETRY_AFTER_MAX).max(doubled),
         };
-        self.failure =
-            Some(Failure { why: error.text.clone(), count: count.saturating_add(1), retry_at: now + interval });
+        let needs_fix = matches!(error.retry, Retry::AfterFix);
+        self.failure = Some(Failure {
+            why: error.text.clone(),
+            needs_fix,
+            count: count.saturating_add(1),
+            retry_at: now + interval,
+        });
     }
 
     /// A smart host refused `text`. Returns whether another login makes sense: with a token that came meanwhile, or
@@ -111,6 +117,10 @@ impl TokenState {
         }
         (self.token, self.replaced_at) = (None, Some(now));
         true
+    }
+
+    pub(super) fn needs_fix(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| failure.needs_fix)
     }
 
     /// Allows a request at once, for an administrator who has corrected something.

@@ -150,7 +150,7 @@ fn only_refused_recipients_are_sent_again(site: &mut Site<'_>) {
 fn a_refusal_of_both_addresses_is_final(site: &mut Site<'_>) {
     let hosts = [site.serve(four(4), REFUSES_DATA), site.serve(six(4), REFUSES_DATA)];
     site.send(4, &["a"], "failed");
-    assert_eq!(hosts.map(|host| host.count(".")), [1, 1]);
+    assert_eq!(hosts.map(|host| host.count(".")), [2, 1], "one other node has tried too");
 }
 
 fn a_refusal_waits_for_the_other_version(site: &mut Site<'_>) {

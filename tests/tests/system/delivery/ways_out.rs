@@ -32,6 +32,16 @@ fn send(cluster: &TestCluster, node: usize, recipient: &str) {
     assert!(matches!(outcome, Outcome::Promised(_)), "{recipient}: {outcome:?}");
 }
 
+fn send_to_both(cluster: &TestCluster, node: usize, recipients: [&str; 2]) {
+    let mut dialog = Dialog::connect(PRINTER.parse().unwrap(), cluster.nodes[node].smtp).unwrap();
+    dialog.reply().unwrap();
+    let [first, second] = recipients.map(|one| format!("RCPT TO:<{one}>"));
+    for line in ["EHLO printer", "MAIL FROM:<scan@corp.example>", &first, &second, "DATA"] {
+        dialog.command(line).unwrap();
+    }
+    assert!(dialog.command("Subject: both\r\n\r\nx\r\n.").unwrap().starts_with("250"));
+}
+
 /// The node from whose connection the message has arrived, once.
 #[track_caller]
 fn arrives(host: &PickyHost, recipient: &str, within: Duration) -> String {
@@ -83,6 +93,10 @@ fn a_refusal_that_one_node_gets_fails_no_message() {
     assert!(warnings.contains("Unable to relay") && warnings.contains("must allow 127.0.0.1"), "{warnings}");
     assert_eq!(kept(&cluster), 0);
 
+    let tested = cluster.ctl.run(&["route", "test", "a@relay.example", "--connect"]);
+    let tested = String::from_utf8_lossy(&tested.stdout);
+    assert!(tested.contains("on n1, it needs a detour through n3") && !tested.contains("returned"), "{tested}");
+
     // A refusal that all nodes get is about the message.
     let host = new_route(&cluster, "spam");
     for node in ["n1", "n2", "n3"] {
@@ -104,6 +118,40 @@ fn nodes_that_cannot_deliver() {
     }
 }
 
+#[test]
+#[ignore = "extended: waits for the stop and the return of a node"]
+fn mail_waits_for_the_last_node_that_can_deliver() {
+    let mut cluster = TestCluster::start();
+    let host = new_route(&cluster, "one");
+    for node in ["n2", "n3"] {
+        host.treat(node, Treatment::DeniesRelay);
+    }
+    // Only n3 knows that it is refused, so it asks n2 next.
+    send(&cluster, 2, "first@one.example");
+    assert_eq!(arrives(&host, "first@one.example", SOON), "n1");
+    cluster.kill_node(0);
+    until(SOON, "n3 takes mail again", || {
+        let outcome = Device::new(PRINTER, cluster.nodes[2].smtp).send("second", "second@one.example");
+        matches!(outcome, Outcome::Promised(_)).then_some(())
+    });
+    let n3 = cluster.own_ctl(2);
+    let listed =
+        |state: &str| String::from_utf8(n3.run(&["queue", "list", "--state", state, "-o", "json"]).stdout).unwrap();
+    until(SOON, "the refused message waits", || listed("retry").contains("5.7.54").then_some(()));
+
+    cluster.restart_node(0);
+    until(SOON, "it leaves through n1", || {
+        n3.run(&["queue", "retry", "--all"]);
+        (host.senders_of("second@one.example") == ["n1"]).then_some(())
+    });
+    send(&cluster, 1, "third@one.example");
+    until(SOON, "n1 may not stop", || {
+        let said = cluster.ctl.run(&["node", "ok-to-stop", "n1", "--node-only"]);
+        let words = String::from_utf8_lossy(&[said.stdout, said.stderr].concat()).into_owned();
+        words.contains("n1 is the last node that can deliver on route one.example").then_some(())
+    });
+}
+
 fn a_node_that_alone_cannot_deliver_steps_back_and_returns(cluster: &mut TestCluster) {
     let host = new_route(cluster, "firewall");
     host.treat("n2", Treatment::Closes);
@@ -119,6 +167,17 @@ fn a_node_that_alone_cannot_deliver_steps_back_and_returns(cluster: &mut TestClu
     until(SOON, "n2 returns", || unready(cluster).is_empty().then_some(()));
     send(cluster, 1, "again@firewall.example");
     assert_eq!(arrives(&host, "again@firewall.example", SOON), "n2");
+
+    // A next hop takes the first recipient from each node.
+    cluster.ctl.ok(&["route", "set", "default", "--to", &host.addr.to_string()]);
+    host.treat("n3", Treatment::DeniesRelay);
+    send_to_both(cluster, 2, ["one@corp.example", "one@far.example"]);
+    assert_eq!(arrives(&host, "one@corp.example", SOON), "n3");
+    assert_ne!(arrives(&host, "one@far.example", SOON), "n3");
+
+    until(SOON, "n3 steps back", || (unready(cluster) == ["n3"]).then_some(()));
+    ["n1", "n2"].iter().for_each(|node| host.treat(node, Treatment::DeniesRelay));
+    until(SOON, "n3 returns, because all nodes fail", || unready(cluster).is_empty().then_some(()));
 }
 
 fn a_node_that_joins_tries_the_routes_first(cluster: &mut TestCluster) {
@@ -136,20 +195,7 @@ fn a_node_that_joins_tries_the_routes_first(cluster: &mut TestCluster) {
     });
     assert_eq!(n4["reason"], "way-out: other nodes can use route default, and this node cannot");
 
-    // The next hop takes the first recipient from each node.
-    let mut dialog = Dialog::connect(PRINTER.parse().unwrap(), cluster.nodes[3].smtp).unwrap();
-    dialog.reply().unwrap();
-    for line in [
-        "EHLO printer",
-        "MAIL FROM:<scan@corp.example>",
-        "RCPT TO:<in@corp.example>",
-        "RCPT TO:<out@far.example>",
-        "DATA",
-    ] {
-        dialog.command(line).unwrap();
-    }
-    assert!(dialog.command("Subject: both\r\n\r\nx\r\n.").unwrap().starts_with("250"));
-    arrives(&host, "in@corp.example", SOON);
+    send(cluster, 3, "out@far.example");
     assert_ne!(arrives(&host, "out@far.example", SOON), "n4");
 
     host.treat("n4", Treatment::Serves);
@@ -183,16 +229,23 @@ fn smart_hosts_that_hang() {
     add_route(&cluster, "standby", &[&sick, &well]);
     add_route(&cluster, "changed", &[&sick]);
     add_route(&cluster, "alone", &[&sick]);
+    let mute = PickyHost::start();
+    mute.treat("n1", Treatment::HangsAt("EHLO"));
+    add_route(&cluster, "mute", &[&mute, &well]);
+    send(&cluster, 0, "a@mute.example");
     let recipients = |name: &'static str| (0..30).map(move |number| format!("m{number}@{name}.example"));
     for recipient in recipients("standby").chain(recipients("changed")).chain(recipients("alone")) {
         send(&cluster, 0, &recipient);
     }
-    // Each of the route's 20 connections has sent a message, and waits for its reply.
-    let has_left = |name| (recipients(name).filter(|one| well.senders_of(one).len() == 1).count() == 10).then_some(());
+    // A message either awaits the reply to its data, or has left, and never both.
+    let has_left = |name| {
+        let unanswered = sick.unanswered();
+        let places = |one: String| well.senders_of(&one).len() + usize::from(unanswered.contains(&one));
+        recipients(name).all(|one| places(one) == 1).then_some(())
+    };
 
     cluster.ctl.ok(&["route", "set", "changed.example", "--to", &well.addr.to_string()]);
-    let on_well = |name| recipients(name).filter(|one| !well.senders_of(one).is_empty()).count();
-    until(Duration::from_secs(15), "the changed route applies", || (on_well("changed") >= 10).then_some(()));
+    until(Duration::from_secs(15), "the changed route applies", || has_left("changed"));
     until(SOON, "the standby gets the waiting mail", || has_left("standby"));
     send(&cluster, 0, "new@standby.example");
     arrives(&well, "new@standby.example", Duration::from_secs(15));
@@ -203,7 +256,13 @@ fn smart_hosts_that_hang() {
     until(TWO_MINUTES, "status names host, step and time", || {
         status(&cluster)["mail_risks"].as_array().unwrap().iter().any(names_it).then_some(())
     });
+    arrives(&well, "a@mute.example", SOON);
+    let warnings = status(&cluster)["warnings"].to_string();
+    assert!(warnings.contains(&format!("{} hangs at the reply to EHLO", mute.addr)), "{warnings}");
     let shape = cluster.ctl.ok(&["queue", "shape", "--domain", "alone.example", "-o", "json"]);
     assert!(shape.contains("it hangs at the reply to the end of mail data"), "{shape}");
-    assert_eq!(on_well("standby"), 10, "a message that awaits its reply is not sent again");
+    assert!(
+        has_left("standby").and_then(|()| has_left("changed")).is_some(),
+        "a message that awaits its reply is not sent again"
+    );
 }

@@ -142,7 +142,7 @@ async fn connect(
         unreached: true,
         cause: none.cause,
         has_tried_detour,
-        has_wrong_login: none.stage == ConnectStage::Login,
+        has_wrong_login: none.stage == ConnectStage::Login || shared.deps.outbound.tokens.needs_fix(&route.name),
         is_called_off: none.is_called_off,
         ..refused(none.next_hop, &none.reply, indexes)
     })))

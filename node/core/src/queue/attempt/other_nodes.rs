@@ -1,6 +1,7 @@
 //! What an attempt has to do with detours. It asks other nodes about a refusal before that refusal fails a message, and
 //! it tells of failures that may be this node's alone.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use posthouse_outbound::{Connection, Outcome, host_of};
@@ -14,7 +15,6 @@ use super::message_body::MessageBody;
 use super::next_message::ConnectionTarget;
 use super::other_family::{WAITING_RETRIES_MAX, send_again};
 use super::transaction::transaction;
-use crate::queue::detour::scout::first_that_passes;
 use crate::queue::detour::tunnel::{NoTunnel, Wanted};
 use crate::queue::detour::ways::{Addresses, Failure, FailureKind, WayKey};
 use crate::queue::detour::{self, may_refuse_this_node, open_through, other_nodes};
@@ -61,7 +61,13 @@ pub(super) async fn ask_other_nodes(
     result: &mut AttemptResult,
 ) -> Option<Box<MessageBody>> {
     let (key, route) = way_of(job)?;
-    let is_refused = |place: &usize| may_refuse_this_node(route, &result.next_hop, &result.outcomes[*place]);
+    let domain = |place: usize| record.recipients.get(*indexes.get(place)?).map(|one| one.path.filed_under());
+    let delivered = result.outcomes.iter().enumerate().filter(|(_, one)| matches!(one, Outcome::Delivered { .. }));
+    // A next hop that takes one recipient of a domain relays to that domain for this node.
+    let served: BTreeSet<_> = delivered.map(|(place, _)| domain(place)).collect();
+    let is_refused = |place: &usize| {
+        may_refuse_this_node(route, &result.next_hop, &result.outcomes[*place]) && !served.contains(&domain(*place))
+    };
     let places: Vec<usize> = (0..result.outcomes.len().min(indexes.len())).filter(is_refused).collect();
     let again: RecipientIndexes = places.iter().map(|place| indexes[*place]).collect();
     let refusal = result.outcomes[*places.first()?].reply().clone();
@@ -71,9 +77,8 @@ pub(super) async fn ask_other_nodes(
         return None;
     }
 
-    let addresses = addresses(shared, job, record, &again);
     let cause = FailedAttempt::write_one(&result.next_hop, &refusal);
-    let failure = Failure { kind: FailureKind::Refused, cause, addresses: addresses.clone() };
+    let failure = Failure { kind: FailureKind::Refused, cause, addresses: addresses(shared, job, record, &again) };
     if result.through.is_none() {
         shared.detours.with(|ways| ways.failed(&key, route, failure, Instant::now()));
     }
@@ -86,12 +91,10 @@ pub(super) async fn ask_other_nodes(
     };
     if result.has_delivered() || shared.is_stopping() {
         // A delivery is recorded at once, or a crash would repeat it. The next attempt has only the refused recipients.
-        match first_that_passes(shared, &key, route, host, addresses.as_ref()).await {
-            Some(node) => {
-                detour::begin(shared, &key, &node);
-                defer(result);
-            }
-            None => shared.detours.with(|ways| ways.share_refusal(&key, &refusal, Instant::now())),
+        let is_final = |place: &usize| matches!(result.outcomes[*place], Outcome::Failed { .. });
+        if places.iter().any(is_final) {
+            defer(result);
+            shared.index().retry_at_once(job);
         }
         return None;
     }
@@ -123,8 +126,10 @@ pub(super) async fn ask_other_nodes(
         }
     }
 
-    let may_wait = again.iter().any(|index| record.recipients[*index].attempts < WAITING_RETRIES_MAX);
-    if opinions == 0 && (is_in_doubt && may_wait || shared.detours.with(|ways| ways.is_own_fault(&key))) {
+    // The node that would get through may be away for a moment.
+    let awaits_node = is_in_doubt && again.iter().any(|index| record.recipients[*index].attempts < WAITING_RETRIES_MAX);
+    let is_own_fault = shared.detours.with(|ways| ways.is_own_fault(&key));
+    if is_own_fault && (opinions == 0 || awaits_node) || opinions == 0 && awaits_node {
         defer(result);
     } else {
         shared.detours.with(|ways| ways.share_refusal(&key, &refusal, Instant::now()));

@@ -89,7 +89,7 @@ fn note_stalls(shared: &QueueShared, hangs: &[Hang], now: Instant) {
 
 async fn find_detour(shared: &QueueShared, test: &Test) {
     let Test { key, route, failure, .. } = test;
-    let Some(node) = first_that_passes(shared, key, route, None, failure.addresses.as_ref()).await else { return };
+    let Some(node) = first_that_passes(shared, key, route, failure.addresses.as_ref()).await else { return };
     // The next hop may be back for all nodes. The test shows that only for a failure that it can meet.
     if failure.kind == FailureKind::Unreached && test_own_way(shared, test).await.is_ok() {
         return shared.detours.with(|ways| ways.works(key, Instant::now()));
@@ -99,6 +99,10 @@ async fn find_detour(shared: &QueueShared, test: &Test) {
 
 async fn try_to_return(shared: &QueueShared, test: &Test) {
     let cause = test_own_way(shared, test).await.err();
+    if cause.is_some() && shared.detours.with(|ways| ways.is_shut_out(&test.key)) {
+        let node = first_that_passes(shared, &test.key, &test.route, test.failure.addresses.as_ref()).await;
+        shared.detours.with(|ways| ways.others_tested(&test.key, node.as_deref(), Instant::now()));
+    }
     let (route, domain) = &test.key;
     let is_own = |hang: &Hang| !hang.is_detour && hang.route == *route && hang.mx_domain == *domain;
     let hangs = shared.deps.outbound.health.hangs.all(Instant::now()).iter().any(is_own);
@@ -107,15 +111,14 @@ async fn try_to_return(shared: &QueueShared, test: &Test) {
     }
 }
 
-/// The first other node that connects and, with `addresses`, is not refused. `host`: only to this smart host.
-pub(in crate::queue) async fn first_that_passes(
+/// The first other node that connects and, with `addresses`, is not refused.
+async fn first_that_passes(
     shared: &QueueShared,
     key: &WayKey,
     route: &Arc<SendConnector>,
-    host: Option<&str>,
     addresses: Option<&Addresses>,
 ) -> Option<String> {
-    let wanted = Wanted { route, mx_domain: key.1.as_ref(), host, demand: None };
+    let wanted = Wanted { route, mx_domain: key.1.as_ref(), host: None, demand: None };
     for member in other_nodes(shared, key, route) {
         if let Ok(connection) = open_through(shared, &member, &wanted).await
             && ask(route, connection, addresses).await.is_ok()
@@ -180,7 +183,7 @@ async fn try_route(shared: &QueueShared, route: &Arc<SendConnector>, sender: Opt
 
     let Err(cause) = test_own_way(shared, &test).await else { return };
     let Test { key, failure, .. } = test;
-    let Some(node) = first_that_passes(shared, &key, route, None, failure.addresses.as_ref()).await else { return };
+    let Some(node) = first_that_passes(shared, &key, route, failure.addresses.as_ref()).await else { return };
     shared.detours.with(|ways| ways.failed(&key, route, Failure { cause, ..failure }, Instant::now()));
     begin(shared, &key, &node);
     shared.detours.with(|ways| ways.shut_out(&key));

@@ -191,8 +191,9 @@ async fn connect_for(shared: &QueueShared, request: pb::DetourRequest) -> Result
         route.smart_hosts.retain(|host| host.host.eq_ignore_ascii_case(&request.host));
     }
     let mx_domain = Domain::parse(&request.mx_domain).ok().filter(|_| route.mx);
-    if shared.detours.node_for(&(request.route, mx_domain.clone())).is_some() {
-        return Err(Status::aborted("the mail of this node takes a detour too"));
+    let key = (request.route, mx_domain.clone());
+    if shared.detours.with(|ways| ways.detour_of(&key).is_some() || ways.is_own_fault(&key)) {
+        return Err(Status::aborted("this node needs a detour too"));
     }
 
     let demand = request.requires_tls.map(|requires| if requires { TlsDemand::Required } else { TlsDemand::Waived });

@@ -71,6 +71,8 @@ struct Detour {
     is_testable: bool,
     failed_tests: u32,
     passed_tests: u32,
+    /// Tests in a row that the other nodes have failed too.
+    shared_failures: u32,
 }
 
 type Codes = (ReplyCode, Option<EnhancedCode>);
@@ -190,6 +192,7 @@ impl Ways {
             is_testable: way.last.kind == FailureKind::Unreached,
             failed_tests: 0,
             passed_tests: 0,
+            shared_failures: 0,
         });
         true
     }
@@ -307,6 +310,24 @@ impl Ways {
         is_on_trial
     }
 
+    /// Whether this node's tests of a destination fail, while its mail has left by a detour.
+    pub(in crate::queue) fn is_shut_out(&self, key: &WayKey) -> bool {
+        let detour = self.by_key.get(key).and_then(|way| way.detour.as_ref());
+        detour.is_some_and(|detour| detour.failed_tests >= TESTS_IN_A_ROW)
+    }
+
+    /// Takes the result of the same test on the other nodes: the node that has passed it. A node without clients has no
+    /// mail that would show that all nodes fail by now.
+    pub(in crate::queue) fn others_tested(&mut self, key: &WayKey, node: Option<&str>, now: Instant) {
+        let Some(detour) = self.by_key.get_mut(key).and_then(|way| way.detour.as_mut()) else { return };
+        detour.shared_failures = if node.is_some() { 0 } else { detour.shared_failures + 1 };
+        match node {
+            Some(node) => node.clone_into(&mut detour.node),
+            None if detour.shared_failures >= TESTS_IN_A_ROW => self.end_detour(key, now),
+            None => {}
+        }
+    }
+
     /// The route was changed or deleted, which may be the cure.
     pub(in crate::queue) fn forget_route(&mut self, route: &str) {
         self.by_key.retain(|(of, _), _| of != route);
@@ -341,7 +362,7 @@ impl Way {
     fn test_pause(&self, now: Instant) -> Duration {
         // The second of two tests follows soon.
         let is_undecided = |detour: &Detour| match detour.passed_tests {
-            0 => detour.has_delivered && detour.failed_tests < TESTS_IN_A_ROW,
+            0 => detour.has_delivered && detour.failed_tests < TESTS_IN_A_ROW || detour.shared_failures > 0,
             _ => detour.is_testable,
         };
         if self.detour.as_ref().is_some_and(is_undecided) {

@@ -87,3 +87,16 @@ fn other_nodes_are_asked_once_for_each_failure_and_not_for_one_broken_connection
         ways.test_ended(&key, now);
     }
 }
+
+#[test]
+fn a_node_returns_when_the_others_fail_too() {
+    let (mut ways, key, now) = (Ways::default(), key(None), Instant::now());
+    shut_out(&mut ways, &key, now);
+    for node in [None, Some("n3"), None] {
+        ways.others_tested(&key, node, now);
+        assert_eq!(ways.shut_out_routes(), ["out"]);
+    }
+    assert_eq!(ways.detour_of(&key).as_deref(), Some("n3"));
+    ways.others_tested(&key, None, now);
+    assert!(ways.shut_out_routes().is_empty());
+}

@@ -133,7 +133,8 @@ fn add_ways(shared: &QueueShared, routes: &mut Vec<v1::RouteTrouble>) {
     }
 
     let mut hangs = shared.deps.outbound.health.hangs.all(now);
-    hangs.sort_by_key(|hang| hang.is_set_aside);
+    hangs.extend(shared.deps.outbound.health.hangs.avoided(now));
+    hangs.sort_by_key(|hang| (hang.is_set_aside, hang.since));
     for v1::RouteTrouble { route, flow, .. } in routes {
         let Some(flow) = flow else { continue };
         flow.hang = hangs.iter().find(|hang| hang.route == *route).map(|hang| v1::Hang {
@@ -142,6 +143,7 @@ fn add_ways(shared: &QueueShared, routes: &mut Vec<v1::RouteTrouble>) {
             secs: secs(hang.since),
             is_set_aside: hang.is_set_aside,
         });
+        flow.needs_detour = shared.detours.with(|ways| ways.is_own_fault(&(route.clone(), None)));
         flow.detour = shared.detours.with(|ways| ways.of_route(route)).map(|detour| v1::Detour {
             secs: secs(detour.since),
             node: detour.node,

@@ -39,7 +39,7 @@ pub(super) struct DomainPart {
     pub(super) seen_waiting: bool,
     /// The sender has not had a delay notification.
     pub(super) delay_notice_pending: bool,
-    /// Its route changed during an attempt, or it became a probe: it is due when the attempt ends.
+    /// Its route changed during an attempt, it became a probe, or it has another way: it is due when the attempt ends.
     pub(super) rerouted: bool,
 }
 

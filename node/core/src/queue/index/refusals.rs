@@ -68,6 +68,14 @@ impl QueueIndex {
         self.finish_job(job, job.domains.iter().map(|domain| (domain.clone(), Some(NextAttempt::at(now_ms)))));
     }
 
+    /// Makes the message of `job` due when its attempt ends.
+    pub(in crate::queue) fn retry_at_once(&mut self, job: &Job) {
+        let parts = self.messages.get_mut(&job.id).into_iter().flat_map(|entry| &mut entry.parts);
+        for part in parts.filter(|part| part.destination == job.destination) {
+            part.rerouted |= part.state == MessageState::Active;
+        }
+    }
+
     /// Makes the refused messages due whose turn as a probe has come.
     pub(super) fn probe_refused(&mut self, now_ms: i64) {
         let Self { destinations, messages, due, .. } = self;
