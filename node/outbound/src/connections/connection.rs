@@ -280,7 +280,8 @@ impl Connection {
     ) -> Sent {
         let recipients = transaction.recipients.len();
         self.client.begin(transaction);
-        self.finish_transaction(recipients, body, following).await
+        let sent = self.finish_transaction(recipients, body, following).await;
+        self.note_end(sent)
     }
 
     /// Asks whether the next hop would take a message from `sender` for `recipient`, and sends none.
@@ -312,7 +313,8 @@ impl Connection {
         following: &mut (impl NextTransaction + ?Sized),
     ) -> Sent {
         let recipients = self.announced.take().unwrap_or_default();
-        self.finish_transaction(recipients, body, following).await
+        let sent = self.finish_transaction(recipients, body, following).await;
+        self.note_end(sent)
     }
 
     async fn finish_transaction(
@@ -333,7 +335,6 @@ impl Connection {
                     if let Some(own) = sent.outcomes.first().map(Outcome::reply).filter(|reply| !reply.is_received) {
                         self.note(|| own.reason());
                     }
-                    self.note_end(&sent);
                     return sent;
                 }
                 Event::Hangs => {
@@ -352,12 +353,14 @@ impl Connection {
         }
     }
 
-    fn note_end(&self, sent: &Sent) {
+    /// Only for messages: a next hop that passes a test may still take no mail.
+    fn note_end(&self, sent: Sent) -> Sent {
         let is_delivered = sent.outcomes.iter().any(|outcome| matches!(outcome, Outcome::Delivered { .. }));
         // A next hop may close a connection that has been idle.
         let was_stale = sent.unanswered && self.messages > 1;
         let is_broken = !was_stale && sent.outcomes.iter().any(Outcome::is_broken);
         self.watch.ended(is_delivered, is_broken, self.progress_at, Instant::now());
+        sent
     }
 
     pub(super) fn wait_in(&self, phase: Phase) -> Wait {

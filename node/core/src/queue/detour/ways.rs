@@ -31,7 +31,7 @@ const DOMAINS_MIN: usize = 3;
 /// A destination without mail is forgotten after this time, unless the node is shut out of its route.
 const UNUSED_MAX: Duration = Duration::from_secs(3600);
 const WAYS_MAX: usize = 10_000;
-/// Tests of domains at a time.
+/// Tests of domains at a time: searches for a detour, and as many tests of a return.
 const DOMAIN_TESTS_MAX: usize = 32;
 
 /// A route's name, and the domain on a route by MX.
@@ -263,11 +263,15 @@ impl Ways {
             lasts || now.saturating_duration_since(way.used_at) < UNUSED_MAX
         });
 
-        let running = self.by_key.values().filter(|way| way.is_in_test).count();
+        // Counted apart, so that no search for a detour waits for the tests of returns.
+        let mut running = [0; 2];
+        self.by_key.values().for_each(|way| running[usize::from(way.detour.is_some())] += usize::from(way.is_in_test));
         let mut tests = Vec::new();
         for (key, way) in &mut self.by_key {
             let is_due = now >= way.test_at && !way.is_in_test && (way.is_untested || way.detour.is_some());
-            if is_due && (key.1.is_none() || running + tests.len() < DOMAIN_TESTS_MAX) {
+            let running = &mut running[usize::from(way.detour.is_some())];
+            if is_due && (key.1.is_none() || *running < DOMAIN_TESTS_MAX) {
+                *running += 1;
                 (way.is_in_test, way.is_untested) = (true, false);
                 let (route, failure) = (Arc::clone(&way.route), way.last.clone());
                 tests.push(Test { key: key.clone(), route, failure, has_detour: way.detour.is_some() });

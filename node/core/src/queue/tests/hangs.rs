@@ -90,6 +90,23 @@ async fn only_messages_that_await_their_reply_stay_with_a_host_that_hangs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_passed_test_does_not_make_a_host_well() {
+    let (dir, scope) = (tempfile::tempdir().unwrap(), Scope::new());
+    let sick = FakeNextHop::start(&scope, FakeReplies { stall_at: "dot", ..FakeReplies::default() }).await;
+    let route = route_to(&[sick.addr]);
+    let test = start(dir.path(), route.clone()).await;
+    test.put_each("scan@corp.example", recipients(1)).await;
+    let is_avoided = || test.queue.outbound().health.hangs.is_avoided("out", sick.addr, tokio::time::Instant::now());
+    wait("it hangs", is_avoided).await;
+
+    let mut connection = test.queue.outbound().connect(&route, None).await.unwrap();
+    let outcome = connection.test_recipient(String::new(), "a@far.example".to_owned()).await.unwrap();
+    assert!(outcome.reply().code.is_positive() && is_avoided());
+    scope.end();
+    test.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slow_link_with_a_large_message_is_no_hang() {
     let (dir, scope) = (tempfile::tempdir().unwrap(), Scope::new());
     let socket = TcpSocket::new_v4().unwrap();
