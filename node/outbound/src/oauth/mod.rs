@@ -84,6 +84,14 @@ impl Tokens {
         slot
     }
 
+    /// Whether a route needs a token, and has none that can be used.
+    #[must_use]
+    pub fn is_missing(&self, route: &SendConnector) -> bool {
+        let is_usable =
+            |slot: &Arc<Slot>| matches!(slot.state().need(Instant::now()), Need::Nothing(_) | Need::Request(Some(_)));
+        route.oauth().is_some() && !self.slots().get(&route.name).is_some_and(is_usable)
+    }
+
     /// Whether the endpoint has refused the last request of a route, so that an administrator must act.
     #[must_use]
     pub fn needs_fix(&self, route: &str) -> bool {

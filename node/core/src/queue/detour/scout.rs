@@ -99,6 +99,10 @@ async fn find_detour(shared: &QueueShared, test: &Test) {
 
 async fn try_to_return(shared: &QueueShared, test: &Test) {
     let cause = test_own_way(shared, test).await.err();
+    // The other nodes may only have older tokens, and fail as soon as these end.
+    if cause.is_some() && shared.deps.outbound.tokens.is_missing(&test.route) {
+        return;
+    }
     if cause.is_some() && shared.detours.with(|ways| ways.is_shut_out(&test.key)) {
         let node = first_that_passes(shared, &test.key, &test.route, test.failure.addresses.as_ref()).await;
         shared.detours.with(|ways| ways.others_tested(&test.key, node.as_deref(), Instant::now()));
@@ -131,8 +135,8 @@ async fn first_that_passes(
 
 /// Returns why this node does not get through.
 async fn test_own_way(shared: &QueueShared, Test { key, route, failure, .. }: &Test) -> Result<(), String> {
-    let connect = Box::pin(shared.deps.outbound.connect_despite_failures(route, key.1.as_ref()));
-    match timeout(OPEN_MAX, connect).await {
+    let outbound = &shared.deps.outbound;
+    match timeout(OPEN_MAX, Box::pin(outbound.connect_despite_failures(route, key.1.as_ref()))).await {
         Ok(Ok(connection)) => ask(route, connection, failure.addresses.as_ref()).await,
         Ok(Err(none)) => Err(none.reply.reason()),
         Err(_) => Err(failure.cause.clone()),
