@@ -13,8 +13,8 @@ use crate::queue::index::Job;
 use crate::queue::results::outcomes::{AttemptResult, RecipientIndexes};
 use crate::queue::shared::QueueShared;
 
-/// Retries for which a refused message waits for a final reply on another way. Enough for greylisting.
-pub(super) const WAITING_RETRIES_MAX: u32 = 6;
+/// Retries for which a refused message waits for a final reply over the other family. Enough for greylisting.
+const WAITING_RETRIES_MAX: u32 = 6;
 
 /// Whether an outcome may be about our address. Few replies say so, so this only rules out other causes.
 pub(super) fn may_refuse_our_address(job: &Job, next_hop: &str, outcome: &Outcome) -> bool {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use posthouse_outbound::{Connection, Outcome, host_of};
 use posthouse_policy::route::SendConnector;
+use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::smtp::client::FailedAttempt;
 use posthouse_storage::spool::MessageRecord;
 use tokio::time::Instant;
@@ -13,7 +14,7 @@ use tokio::time::Instant;
 use super::delivery::connection_demand;
 use super::message_body::MessageBody;
 use super::next_message::ConnectionTarget;
-use super::other_family::{WAITING_RETRIES_MAX, send_again};
+use super::other_family::send_again;
 use super::transaction::transaction;
 use crate::queue::detour::tunnel::{NoTunnel, Wanted};
 use crate::queue::detour::ways::{Addresses, Failure, FailureKind, WayKey};
@@ -25,6 +26,8 @@ use crate::queue::shared::QueueShared;
 /// Other nodes that try a refused message. Only one does if the next hop has read the mail data: spam must not cost all
 /// nodes their reputation.
 const OPINIONS_MAX: usize = 2;
+/// Until this age, a refused message waits for a node that cannot be asked. Enough for a reboot.
+const AWAITS_NODE_MS: i64 = 15 * 60_000;
 
 fn way_of(job: &Job) -> Option<(WayKey, &Arc<SendConnector>)> {
     let route = job.route.as_ref()?;
@@ -126,9 +129,9 @@ pub(super) async fn ask_other_nodes(
         }
     }
 
-    // The node that would get through may be away for a moment.
-    let awaits_node = is_in_doubt && again.iter().any(|index| record.recipients[*index].attempts < WAITING_RETRIES_MAX);
-    let is_own_fault = shared.detours.with(|ways| ways.is_own_fault(&key));
+    // The node that would get through may be away for a while.
+    let awaits_node = is_in_doubt && now_ms().saturating_sub(record.received_at_ms) < AWAITS_NODE_MS;
+    let is_own_fault = result.through.is_some() || shared.detours.with(|ways| ways.is_own_fault(&key));
     if is_own_fault && (opinions == 0 || awaits_node) || opinions == 0 && awaits_node {
         defer(result);
     } else {
