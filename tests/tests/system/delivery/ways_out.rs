@@ -129,6 +129,9 @@ fn mail_waits_for_the_last_node_that_can_deliver() {
     // Only n3 knows that it is refused, so it asks n2 next.
     send(&cluster, 2, "first@one.example");
     assert_eq!(arrives(&host, "first@one.example", SOON), "n1");
+    until(SOON, "n3 has the reply, and with it the detour", || {
+        cluster.ctl.status().contains("mail of n3 on route one.example leaves through n1").then_some(())
+    });
     cluster.kill_node(0);
     until(SOON, "n3 takes mail again", || {
         let outcome = Device::new(PRINTER, cluster.nodes[2].smtp).send("second", "second@one.example");
