@@ -39,9 +39,9 @@ const HEADER_BYTES_MAX: usize = 32 * 1024;
 /// After this time a connection gets no further request, and after the same time again it is closed, unless
 /// a download runs.
 const CONNECTION_TIME: Duration = Duration::from_secs(120);
-/// How long, and how much, input is still read after the last answer.
-const LINGER_TIME: Duration = Duration::from_secs(2);
-const LINGER_BYTES_MAX: u64 = 1024 * 1024;
+/// How long input is still read after the last answer, and the pause in it that ends the reading earlier.
+const LINGER_TIME: Duration = Duration::from_secs(30);
+const LINGER_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The first byte of a TLS handshake (RFC 8446 §5.1).
 const HANDSHAKE_RECORD: u8 = 22;
 const USE_HTTPS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 34\r\nConnection: close\r\n\r\n\
@@ -86,7 +86,8 @@ impl Socket {
         // (RFC 9112 §9.6).
         let linger = async {
             let _ = stream.shutdown().await;
-            tokio::io::copy(&mut stream.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await
+            let mut discarded = vec![0; 16 * 1024];
+            while let Ok(Ok(1..)) = timeout(LINGER_PAUSE_MAX, stream.read(&mut discarded)).await {}
         };
         let _ = timeout(LINGER_TIME, linger).await;
     }
