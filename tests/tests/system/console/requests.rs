@@ -99,7 +99,7 @@ fn large_slow_and_malformed_requests_are_refused(Site { cluster, admin }: &Site)
     let post = "POST /sign-in HTTP/1.1\r\nHost: localhost\r\nSec-Fetch-Site: same-origin\r\nConnection: close\r\n";
     let all = [
         (format!("{post}Content-Length: 1000000000\r\n\r\n"), "HTTP/1.1 413"),
-        // A browser reads the answer only after it has sent everything.
+        // This client reads the answer only after it has sent everything.
         (format!("{post}Content-Length: {}\r\n\r\n{}", 30 << 20, "a".repeat(30 << 20)), "HTTP/1.1 413"),
         (format!("{post}Transfer-Encoding: chunked\r\n\r\n4400\r\n{}\r\n", "a".repeat(0x4400)), "HTTP/1.1 413"),
         (format!("{post}Transfer-Encoding: chunked\r\n\r\nxyz\r\n"), "HTTP/1.1 400"),
