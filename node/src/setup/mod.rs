@@ -20,7 +20,6 @@ mod system;
 mod terminal;
 mod values;
 mod virtual_ip;
-mod vrrp;
 
 pub(crate) use args::{SetupArgs, name as parse_name};
 use error::{Obstacle, Result};

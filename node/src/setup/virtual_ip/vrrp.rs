@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::files;
+use crate::setup::files;
 
 const PROTOCOL: i32 = 112;
 const HEADER_BYTES: usize = 8;

@@ -1,6 +1,8 @@
 //! Sets keepalived up. A keepalived that receives no advertisement takes the virtual IP, so its file is written only when
 //! the running fronts list this machine, and an advertisement of the holder has arrived.
 
+mod vrrp;
+
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -21,8 +23,8 @@ use super::peers;
 use super::plan::Plan;
 use super::system::{self, FRONT_UNIT, KEEPALIVED_UNIT, wait_for};
 use super::terminal::Report;
-use super::vrrp::{self, Group};
 use crate::start_check::try_bind;
+use vrrp::Group;
 
 const WRITER: &str = "posthouse setup";
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
