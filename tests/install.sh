@@ -49,7 +49,7 @@ if [ "${2:-}" = --extended ]; then
             install_packages chromium-headless-shell
     fi
     install_packages fonts-inter faketime slapd \
-        samba samba-ad-dc samba-ad-provision samba-dsdb-modules samba-vfs-modules winbind ldb-tools \
+        iputils-arping samba samba-ad-dc samba-ad-provision samba-dsdb-modules samba-vfs-modules winbind ldb-tools \
         ansible-core openssh-client lego pebble libmail-java libactivation-java prometheus-alertmanager \
         apt-utils gpg gpg-agent vde-switch vde-wirefilter
     command -v javac >/dev/null || install_packages default-jdk-headless

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Makes the root directory of a small Debian machine, once for this machine, and prints it. tests/src/site boots
 # copies of it. Its user "admin" may use sudo without a password. Where none can boot, prints only the reason, as an error.
+#   tests/machine.sh [RELEASE]    such as trixie; by default the release of this machine
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . deploy/lib.sh
@@ -11,14 +12,15 @@ packages+=,ca-certificates,jq
 # For Ansible.
 packages+=,openssh-server,python3,python3-apt,xz-utils
 # Not installed: apt finds them, and what they depend on, in /srv/debian.
-offered='stunnel4 exim4-daemon-light postfix nginx libnginx-mod-mail libnginx-mod-stream'
-release=$(. /etc/os-release && echo "$VERSION_CODENAME")
+offered='stunnel4 exim4-daemon-light postfix nginx libnginx-mod-mail libnginx-mod-stream frr ufw firewalld'
+own_release=$(. /etc/os-release && echo "$VERSION_CODENAME")
+release=${1:-$own_release}
 # Ubuntu has stunnel4 in universe.
 components=$(. /etc/os-release && if [ "$ID" = ubuntu ]; then echo main,universe; else echo main; fi)
 make_machine() {
     local mirror download
     mirror=$(apt-get indextargets --format '$(RELEASE) $(REPO_URI)' 'Created-By: Packages' |
-        awk -v release="$release" '$1 == release { print $2; exit }')
+        awk -v release="$own_release" '$1 == release { print $2; exit }')
     download='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get -qq install --download-only -o Dir::Cache::archives="$1/srv/debian"'
     mmdebstrap --quiet --variant=minbase --components="$components" --include="$packages" \
         --customize-hook='chroot "$1" useradd --create-home --shell /bin/bash admin' \

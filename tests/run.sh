@@ -259,13 +259,18 @@ extended() {
 
 # run_part PART
 run_part() {
-    local size threads names
-    read -r _ size threads _ < <(parts | grep "^$1 ")
+    local size threads pattern names
+    read -r _ size threads pattern < <(parts | grep "^$1 ")
     if [ "$1" = docs ]; then
         RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --profile first-look
         return
     fi
     names=$(tests_of_parts | awk -v part="$1" '$1 == part { sub(/.*::/, "", $2); print $2 }')
+    if [ "$1" = debian13 ]; then
+        local -x POSTHOUSE_MACHINE
+        POSTHOUSE_MACHINE=$(tests/machine.sh trixie)
+        names=$(tests/src/sizes.sh | awk -v pattern="$pattern" '$2 ~ pattern { sub(/.*::/, "", $2); print $2 }')
+    fi
     if [ "$size" = larger ]; then
         local -x POSTHOUSE_TEST_FULL=1
         # A repeat must meet the same faults.

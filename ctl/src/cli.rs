@@ -72,6 +72,9 @@ pub(crate) enum Command {
     /// Add, drain and remove fronts
     #[command(subcommand)]
     Front(front::FrontCommand),
+    /// Virtual IPs: the addresses that devices send to
+    #[command(subcommand)]
+    Vip(front::virtual_ips::VipCommand),
     /// Receive connectors: who may connect, send and relay
     #[command(subcommand)]
     Connector(Box<connector::ConnectorCommand>),
@@ -258,6 +261,7 @@ pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure>
         Command::Cluster(command) => cluster::run(command, &console).await,
         Command::Node(command) => node::run(command, &console).await,
         Command::Front(command) => front::run(command, &console).await,
+        Command::Vip(command) => front::virtual_ips::run(command, &console).await,
         Command::Connector(command) => connector::run(*command, &console).await,
         Command::Allowlist(command) => allowlist::run(command, &console).await,
         Command::Credential(command) => credential::run(command, &console).await,

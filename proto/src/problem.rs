@@ -55,6 +55,9 @@ pub mod code {
     pub const OPEN_RELAY: &str = "PH-ALLOW-007";
     /// The refusals that `accept_risk` overrides.
     pub const OF_GUARD: [&str; 5] = [OPEN_RELAY, "PH-ALIAS-003", "PH-DIR-007", "PH-DOM-004", "PH-SET-003"];
+    pub const VIRTUAL_IP_NOT_FOUND: &str = "PH-VIP-001";
+    pub const VIRTUAL_IP_INVALID: &str = "PH-VIP-002";
+    pub const VIRTUAL_IP_IN_USE: &str = "PH-VIP-003";
     pub const RISK_NEEDS_REASON: &str = "PH-ALLOW-008";
     pub const SIGN_IN_FAILED: &str = "PH-AUTH-005";
     pub const TOO_MANY_SIGN_INS: &str = "PH-AUTH-006";
@@ -1619,6 +1622,41 @@ pub const ALL: &[ProblemCode] = &[
         "The options contradict each other.",
         "The option cascade ends the access that stems from an administrator, and keep_access keeps it.",
         "Leave out one of the two options.",
+    ),
+    row(
+        "PH-VIP-001",
+        Exit::NotFound,
+        "The cluster has no such virtual IP.",
+        "It was removed, or the address is mistyped.",
+        "posthousectl vip list",
+    ),
+    row(
+        "PH-VIP-002",
+        Exit::Invalid,
+        "The address cannot be a virtual IP.",
+        "A virtual IP is a free address in a network of the machines: not the gateway's, and not a machine's own.",
+        "Choose another address. For the ways to keep an address of another network, see docs/virtual-ips.md.",
+    ),
+    row(
+        "PH-VIP-003",
+        Exit::No,
+        "The address is in use.",
+        "Another machine answers for it, and devices would reach either machine by chance.",
+        "Take the address from that machine first, or add --wait-until-free.",
+    ),
+    row(
+        "PH-VIP-004",
+        Exit::No,
+        "The machines would not follow the change.",
+        "Only machines of posthouse setup follow, and only while the file of keepalived is not edited.",
+        "Change keepalived on those machines by hand, as docs/virtual-ips.md says.",
+    ),
+    row(
+        "PH-VIP-005",
+        Exit::No,
+        "It is not known whether the address is free.",
+        "The network answers for every address, as a cloud does, or the machines have not answered in time.",
+        "In a cloud, use its load balancer: docs/cloud.md. If you know that the address is free, add --force.",
     ),
 ];
 

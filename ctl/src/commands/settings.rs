@@ -35,7 +35,7 @@ pub(crate) enum SettingsCommand {
 #[command(before_help = "Examples:
   posthousectl settings set relay_addresses_max=1024 --reason 'ticket 31'
   posthousectl settings set postmaster=mail-admins@corp.example
-  posthousectl settings set virtual_addresses=10.20.0.25   # status says which front has it
+  posthousectl settings set time_zone=Europe/Berlin
   posthousectl settings set back_pressure_disk_space=85/95/90/80
 
 Back pressure has four limits in percent: where medium and high begin, and where they end. At medium, a node gets no new \

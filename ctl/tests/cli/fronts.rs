@@ -11,7 +11,7 @@ fn a_new_front_belongs_into_the_files_of_all() {
     bench
         .fake
         .says("join_cluster", Ok(JoinClusterReply { name: "f2".into(), ..JoinClusterReply::default() }))
-        .says("list_fronts", Ok(ListFrontsReply { fronts: vec![front] }));
+        .says("list_fronts", Ok(ListFrontsReply { served: None, fronts: vec![front] }));
     let render = "front render keepalived --front f1 --vip 10.20.0.25/24 --interface eth0";
     for line in ["front add --token x", render] {
         let ran = bench.run(line).exits(0);

@@ -58,7 +58,8 @@ fn two_nodes() -> ClusterStatusReply {
     second.role = "follower".into();
     second.state = "draining".into();
     reply.members.push(second);
-    reply.virtual_addresses = vec![VirtualAddress { address: "10.20.0.25".into(), fronts: vec!["front1".into()] }];
+    reply.virtual_addresses =
+        vec![VirtualAddress { address: "10.20.0.25".into(), fronts: vec!["front1".into()], ..Default::default() }];
     reply.fronts = vec![Front {
         name: "front1".into(),
         state: "active".into(),

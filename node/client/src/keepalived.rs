@@ -1,7 +1,8 @@
 //! The files of keepalived for one front, which move the virtual IP (VRRP). The text names all events that take the
 //! address away from a front; the others only lower its priority. Callers check each value.
 
-use std::fmt::Write as _;
+use std::collections::BTreeSet;
+use std::fmt::{self, Write as _};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
@@ -15,14 +16,48 @@ pub struct Keepalived<'a> {
     pub http: SocketAddr,
     /// The lines of [`unicast`], or a line that includes them.
     pub peers: &'a str,
-    /// Addresses with their prefix lengths.
-    pub vips: &'a [String],
+    /// The interface of `own_address`, over which the fronts advertise.
     pub interface: &'a str,
-    pub virtual_router_id: u8,
+    pub groups: &'a [Group],
     /// The front's program and file, as in the process list, if keepalived is to notice the end of the process at once.
     pub process: Option<(&'a Path, &'a Path)>,
     pub script_user: &'a str,
+    /// The program that asks the health pages: [`CURL`], or a script that runs it.
+    pub curl: &'a str,
 }
+
+/// A VRRP group. Its addresses move together, and its members must agree on those that it advertises.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Group {
+    pub id: u8,
+    pub addresses: Vec<HeldAddress>,
+}
+
+/// A virtual IP on a card.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HeldAddress {
+    pub address: IpAddr,
+    pub prefix_length: u8,
+    pub interface: String,
+}
+
+impl Group {
+    /// An advertisement has only the addresses of its sender's IP version.
+    #[must_use]
+    pub fn advertised_from(&self, sender: IpAddr) -> BTreeSet<IpAddr> {
+        let addresses = self.addresses.iter().map(|held| held.address);
+        addresses.filter(|address| address.is_ipv4() == sender.is_ipv4()).collect()
+    }
+}
+
+/// As keepalived and `ip` write it.
+impl fmt::Display for HeldAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{} dev {}", self.address, self.prefix_length, self.interface)
+    }
+}
+
+pub const CURL: &str = "/usr/bin/curl";
 
 /// The same for all fronts, so that a front that comes back does not take the address from another one.
 const PRIORITY: u8 = 100;
@@ -32,8 +67,8 @@ const NOT_READY_WEIGHT: i16 = -50;
 /// The text of `keepalived.conf`.
 #[must_use]
 pub fn configuration(args: &Keepalived<'_>) -> String {
-    let Keepalived { writer, own_address, http, vips, interface, virtual_router_id, script_user, .. } = args;
-    let curl = format!("/usr/bin/curl --fail --silent --output /dev/null --max-time 1 http://{http}");
+    let Keepalived { writer, http, script_user, curl, .. } = args;
+    let curl = format!("{curl} --fail --silent --output /dev/null --max-time 1 http://{http}");
     let process = if let Some((posthouse, front_file)) = args.process {
         let [posthouse, front_file] = [posthouse, front_file].map(Path::display);
         format!(
@@ -86,51 +121,67 @@ vrrp_script posthouse_readyz {{
     rise 2
     weight {NOT_READY_WEIGHT}
 }}
+",
+        name = args.front,
+    );
+    for group in args.groups {
+        text.push_str(&instance(args, group, args.peers));
+    }
+    if args.groups.is_empty() {
+        // Without a group keepalived ends, and could not be reloaded for the next address.
+        let idle = Group { id: u8::MAX, addresses: Vec::new() };
+        text.push_str(&instance(args, &idle, &unicast(args.own_address, &[])));
+    }
+    text
+}
 
-vrrp_instance posthouse {{
+fn instance(args: &Keepalived<'_>, group: &Group, peers: &str) -> String {
+    let Group { id, addresses } = group;
+    let mut text = format!(
+        "
+vrrp_instance posthouse_{id} {{
     state BACKUP
     interface {interface}
-    virtual_router_id {virtual_router_id}
+    virtual_router_id {id}
     # The same on every front, so a front that comes back does not take the address from another one. nopreempt would
     # also leave the address with a front that is not ready.
     priority {PRIORITY}
     advert_int 0.1
     garp_master_delay 1
-",
-        name = args.front,
+{peers}",
+        interface = args.interface,
     );
-    text.push_str(args.peers);
-    // In the first list, keepalived ignores addresses of another family than unicast_src_ip.
-    let is_spoken = |vip: &&String| vip.contains(':') == own_address.is_ipv6();
-    let (spoken, others): (Vec<_>, Vec<_>) = vips.iter().partition(is_spoken);
-    for (block, vips) in [("virtual_ipaddress", spoken), ("virtual_ipaddress_excluded", others)] {
-        if vips.is_empty() {
-            continue;
-        }
-        let _ = writeln!(text, "    {block} {{");
-        for vip in vips {
-            let _ = writeln!(text, "        {vip} dev {interface}");
-        }
-        text.push_str("    }\n");
+
+    let is_ipv4 = args.own_address.is_ipv4();
+    let (advertised, others): (Vec<_>, Vec<_>) = addresses.iter().partition(|held| held.address.is_ipv4() == is_ipv4);
+    let mut advertised: Vec<String> = advertised.into_iter().map(address_line).collect();
+    if advertised.is_empty() {
+        // A group must advertise an address of its own IP version. No other machine can reach this address.
+        advertised.push(if is_ipv4 { format!("127.0.25.{id}/32 dev lo") } else { format!("fe80::25:{id}/128 dev lo") });
     }
+    let others: Vec<String> = others.into_iter().map(address_line).collect();
+    for (block, lines) in [("virtual_ipaddress", advertised), ("virtual_ipaddress_excluded", others)] {
+        if !lines.is_empty() {
+            let _ = writeln!(text, "    {block} {{\n        {}\n    }}", lines.join("\n        "));
+        }
+    }
+
     if args.process.is_some() {
         text.push_str("    track_process {\n        posthouse_front\n    }\n");
     }
-    text.push_str(
-        "    track_script {
-        posthouse_livez
-        posthouse_readyz
-    }
+    text + "    track_script {\n        posthouse_livez\n        posthouse_readyz\n    }\n}\n"
 }
-",
-    );
-    text
+
+/// The kernel prefers the newest IPv6 address as a source, and never a deprecated address (RFC 6724 §5, rule 3). Of IPv4
+/// it takes the first address in a network.
+fn address_line(held: &HeldAddress) -> String {
+    if held.address.is_ipv6() { format!("{held} preferred_lft 0") } else { held.to_string() }
 }
 
 /// When keepalived is killed, its address stays on the machine although another front takes it over
 /// (acassen/keepalived issue 2361). systemd removes the address and restarts keepalived.
 #[must_use]
-pub fn drop_in(writer: &str, interface: &str, vips: &[String]) -> String {
+pub fn drop_in(writer: &str, groups: &[Group]) -> String {
     let mut text = format!(
         "# A drop-in for keepalived.service, written by: {writer}.
 # When keepalived is killed, its address stays on this machine although another front takes it over. This removes it.
@@ -143,18 +194,17 @@ RestartSec=1
 KillMode=control-group
 "
     );
-    for vip in vips {
-        let _ = writeln!(text, "ExecStopPost=-/sbin/ip address del {vip} dev {interface}");
+    for held in groups.iter().flat_map(|group| &group.addresses) {
+        let _ = writeln!(text, "ExecStopPost=-/sbin/ip address del {held}");
     }
     text
 }
 
-/// The lines that name the other fronts. Without peers keepalived uses multicast, with or without these lines.
+/// The lines that name the other fronts. Without peers keepalived would use multicast, and so meet every router with the
+/// same id. A front that is alone therefore advertises to an address that does not leave its machine.
 #[must_use]
 pub fn unicast(own_address: IpAddr, peers: &[String]) -> String {
-    if peers.is_empty() {
-        return String::new();
-    }
-    let peers: String = peers.iter().map(|peer| format!("        {peer}\n")).collect();
-    format!("    unicast_src_ip {own_address}\n    unicast_peer {{\n{peers}    }}\n")
+    let nowhere = [if own_address.is_ipv4() { "127.0.0.2" } else { "ff01::25" }.to_owned()];
+    let peers = if peers.is_empty() { &nowhere } else { peers };
+    format!("    unicast_src_ip {own_address}\n    unicast_peer {{\n        {}\n    }}\n", peers.join("\n        "))
 }

@@ -24,6 +24,7 @@ pub mod shortcuts;
 pub mod status;
 pub mod stopped;
 pub mod time_zone;
+pub mod virtual_ips;
 pub mod words;
 
 pub use input_error::{InputError, nearest};

@@ -68,15 +68,18 @@ impl ClusterDirectives {
         self.draining.subscribe()
     }
 
+    pub(super) fn virtual_addresses(&self) -> Vec<IpAddr> {
+        self.newest().virtual_addresses.clone()
+    }
+
     /// The virtual addresses that this machine has at present.
     pub(super) fn held_addresses(&self) -> Vec<IpAddr> {
-        let known = self.newest().virtual_addresses.clone();
-        known.into_iter().filter(|address| is_here(*address)).collect()
+        self.virtual_addresses().into_iter().filter(|address| is_here(*address)).collect()
     }
 
     /// Whether this machine is in the network of a virtual address that one of `listeners` would serve.
     pub(super) fn is_for_virtual_address(&self, listeners: &[(SocketAddr, u16)]) -> bool {
-        let mut known = self.newest().virtual_addresses.clone();
+        let mut known = self.virtual_addresses();
         known.retain(|address| listeners.iter().any(|(own, _)| own.ip().is_unspecified() || own.ip() == *address));
         let is_near = |local: &LocalAddress| known.iter().any(|address| local.network.contains(address));
         !known.is_empty() && local_addresses().unwrap_or_default().iter().any(is_near)

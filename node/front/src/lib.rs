@@ -4,6 +4,7 @@
 //! notices.
 #![forbid(unsafe_code)]
 
+mod address_checks;
 mod backends;
 mod config;
 mod dial;
@@ -279,7 +280,7 @@ impl Front {
         let reporting = handle.clone();
         let trusting = Arc::clone(&dial);
         let report = Arc::new(move || {
-            let Shared { directives, listeners, .. } = &*reporting.shared;
+            let Shared { directives, listeners, forwarder, .. } = &*reporting.shared;
             let listed = directives.peers.listed();
             FrontReport {
                 trust: trusting.trust(),
@@ -288,6 +289,9 @@ impl Front {
                 has_keepalived: Some(directives.peers.has_keepalived()),
                 has_no_virtual_ip: directives.peers.has_no_virtual_ip(),
                 is_for_virtual_ip: directives.is_for_virtual_address(listeners),
+                machine: directives.peers.machine(),
+                address_checks: forwarder.address_checks.report(),
+                outside_client_secs_ago: forwarder.address_checks.outside_client_secs_ago(),
                 ..reporting.status().report()
             }
         });
@@ -344,6 +348,11 @@ impl Front {
         ));
         background.spawn(backends::watch::run(watching, background.clone()));
         background.spawn(Arc::clone(&shared.forwarder.idle).sweep(background.clone()));
+        let checked = Arc::clone(shared);
+        background.spawn_until_ended(async move {
+            let Shared { forwarder, directives, listeners, .. } = &*checked;
+            forwarder.address_checks.run(|| directives.virtual_addresses(), listeners).await;
+        });
         let alarmed = Arc::clone(&shared.pool);
         background.spawn_until_ended(async move {
             loop {

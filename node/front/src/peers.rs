@@ -1,11 +1,12 @@
-//! Passes the addresses of all fronts and nodes to the service `posthouse-peers`, and what keepalived lists back to the
-//! cluster. Only nodes with a quorum count, so without a quorum the service keeps its last lists.
+//! Passes the virtual IPs and the addresses of all fronts and nodes to the service `posthouse-peers`, and what keepalived
+//! lists back to the cluster. Only nodes with a quorum count, so without a quorum the service keeps its last lists.
 //! Also notices whether keepalived runs.
 
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use posthouse_proto::v1::{FrontView, PeersReply, PeersRequest};
+use posthouse_proto::v1::{AddressQuestion, FrontView, MachineAddresses, PeersReply, PeersRequest};
 use tokio::time::Instant;
 
 /// Eight heartbeats of a node.
@@ -27,6 +28,9 @@ struct Inner {
     /// Whether a refusal came after that view.
     is_refused: bool,
     listed: Option<(Vec<String>, Instant)>,
+    machine: Option<(MachineAddresses, Instant)>,
+    /// The open questions of each node.
+    questions: BTreeMap<String, (Vec<AddressQuestion>, Instant)>,
     /// Setup has given this machine no virtual IP, by the last word of the service.
     has_no_virtual_ip: bool,
     /// The last two requests for `/livez`, the older first.
@@ -36,6 +40,10 @@ struct Inner {
 impl Peers {
     pub(crate) fn handle_view(&self, view: &FrontView) {
         let mut inner = self.inner();
+        inner.questions.retain(|node, (_, at)| *node != view.node && at.elapsed() < VIEW_VALID);
+        if !view.questions.is_empty() {
+            inner.questions.insert(view.node.clone(), (view.questions.clone(), Instant::now()));
+        }
         // A cluster that was recovered may go on from a lower revision, so an old view does not count against it.
         if view.front_addresses.is_empty() || view.revision < inner.revision && inner.is_fresh() {
             return;
@@ -44,6 +52,7 @@ impl Peers {
         inner.viewed_at = Some(Instant::now());
         inner.is_refused = false;
         inner.lists.front_addresses.clone_from(&view.front_addresses);
+        inner.lists.served.clone_from(&view.served);
         inner.lists.node_addresses = view.backends.iter().map(|node| node.rpc_address.clone()).collect();
     }
 
@@ -56,8 +65,10 @@ impl Peers {
         let mut inner = self.inner();
         inner.has_no_virtual_ip = request.has_no_virtual_ip;
         inner.listed = request.is_in_use.then(|| (request.listed, Instant::now()));
+        inner.machine = request.machine.map(|machine| (machine, Instant::now()));
         if inner.is_fresh() {
-            inner.lists.clone()
+            let questions = inner.questions.values().flat_map(|(questions, _)| questions).cloned().collect();
+            PeersReply { questions, ..inner.lists.clone() }
         } else {
             PeersReply { is_removed: inner.is_refused, ..PeersReply::default() }
         }
@@ -67,6 +78,12 @@ impl Peers {
     pub(crate) fn listed(&self) -> Option<Vec<String>> {
         let (listed, at) = self.inner().listed.clone()?;
         (at.elapsed() < LISTED_VALID).then_some(listed)
+    }
+
+    /// What the service has last said about the virtual IPs.
+    pub(crate) fn machine(&self) -> Option<MachineAddresses> {
+        let (machine, at) = self.inner().machine.clone()?;
+        (at.elapsed() < LISTED_VALID).then_some(machine)
     }
 
     pub(crate) fn has_no_virtual_ip(&self) -> bool {

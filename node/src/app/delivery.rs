@@ -274,7 +274,7 @@ fn own_hosts(state: &ClusterState) -> BTreeSet<(String, Option<u16>)> {
         hosts.extend(front.source_addresses.iter().map(|address| (address.to_string(), None)));
         hosts.extend(host_and_port(&front.http_address).map(|(host, _)| (host, None)));
     }
-    hosts.extend(state.settings.virtual_addresses.iter().map(|address| (address.to_string(), None)));
+    hosts.extend(state.settings.virtual_ips().iter().map(|address| (address.to_string(), None)));
     hosts
 }
 

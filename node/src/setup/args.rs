@@ -4,10 +4,10 @@ use std::io::IsTerminal;
 use std::net::IpAddr;
 
 use clap::Args;
-use ipnet::IpNet;
-use posthouse_policy::state::FRONT_PREFIX;
+use posthouse_client::virtual_ips;
+use posthouse_policy::state::{FRONT_PREFIX, VirtualIp};
 use posthouse_runtime::config_file::is_name;
-use posthouse_runtime::interfaces::{has_interface, is_machine_address};
+use posthouse_runtime::interfaces::has_interface;
 
 #[derive(Args, Default)]
 #[command(after_help = "Examples:
@@ -15,14 +15,15 @@ use posthouse_runtime::interfaces::{has_interface, is_machine_address};
   sudo posthouse setup --vip 10.20.0.25 --smtp-name smtp.corp.example
   sudo posthouse setup --join
   sudo posthouse setup --join --replaces n3
+  sudo posthouse setup --address 10.20.0.23
 
 In a terminal it asks for what is missing. It can be repeated, and goes on after an interruption.
 Exit codes: 0 done, 1 a check or step has failed, 2 wrong usage.")]
 pub(crate) struct SetupArgs {
-    /// Virtual IP: a free address of this machine's network, to which devices send; repeat it for more [default: the cluster's]
-    #[arg(long, value_name = "IP", value_parser = vip)]
-    pub vip: Vec<Vip>,
-    /// Run no keepalived here; devices send to this machine's own address
+    /// Virtual IP: a free address in a network of this machine, to which devices send; repeat it for more [default: the cluster's]
+    #[arg(long, value_name = "IP", value_parser = virtual_ips::parse)]
+    pub vip: Vec<VirtualIp>,
+    /// Run no keepalived here; devices send to this machine's own address, or to a load balancer
     #[arg(long, conflicts_with_all = ["vip", "interface", "virtual_router_id"])]
     pub no_vip: bool,
     /// DNS name that devices use, for the first certificate of a new cluster
@@ -42,16 +43,19 @@ pub(crate) struct SetupArgs {
     /// Name of the node in SMTP greetings [default: the host name with its domain]
     #[arg(long, value_name = "NAME", value_parser = host_name)]
     pub fqdn: Option<String>,
-    /// This machine's address in the cluster [default: its address in the network of the virtual IP]
+    /// This machine's address in the cluster; on a member, its new address [default: its address in the network of the virtual IP]
     #[arg(long, value_name = "IP")]
     pub address: Option<IpAddr>,
+    /// With a new --address: the new address of another machine, if all machines move
+    #[arg(long, value_name = "IP", requires = "address", conflicts_with = "join")]
+    pub peer: Vec<IpAddr>,
     /// Name of a new cluster [default: mail]
     #[arg(long, value_name = "NAME", value_parser = name, conflicts_with = "join")]
     pub cluster: Option<String>,
-    /// Interface for the virtual IP; with it, --vip IP/LEN may be in any network [default: that of the machine's address]
+    /// Interface for a --vip IP/LEN that lies in no network of this machine, and that your router sends here
     #[arg(long, value_name = "IF", value_parser = interface)]
     pub interface: Option<String>,
-    /// VRRP id, from 1 to 255 [default: that of the running fronts, or the last number of the virtual IP]
+    /// VRRP id of the first new --vip, from 1 to 255 [default: the last number of the address]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     pub virtual_router_id: Option<u8>,
     /// Check, and show what would be done
@@ -71,21 +75,6 @@ impl SetupArgs {
     }
 }
 
-/// A virtual IP as it is typed.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Vip {
-    pub address: IpAddr,
-    /// With the prefix length, if there was any.
-    pub network: Option<IpNet>,
-}
-
-pub(super) fn vip(text: &str) -> Result<Vip, &'static str> {
-    let network = text.parse::<IpNet>().ok();
-    let address = network.map(|network| network.addr()).or_else(|| text.parse().ok());
-    let address = address.filter(|address| is_machine_address(*address));
-    Ok(Vip { address: address.ok_or("expected an IP address of your network, such as 10.20.0.25")?, network })
-}
-
 pub(crate) fn name(text: &str) -> Result<String, &'static str> {
     if is_name(text) && is_name(&format!("{FRONT_PREFIX}{text}")) {
         return Ok(text.to_owned());
@@ -101,8 +90,12 @@ pub(super) fn host_name(text: &str) -> Result<String, &'static str> {
     Err("expected a DNS name, such as smtp.corp.example")
 }
 
-pub(super) fn interface(text: &str) -> Result<String, &'static str> {
-    if !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
+pub(super) fn is_interface_name(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
+fn interface(text: &str) -> Result<String, &'static str> {
+    if !is_interface_name(text) {
         return Err("keepalived needs a name of letters, digits and - _ .");
     }
     if has_interface(text) {

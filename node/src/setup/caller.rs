@@ -58,7 +58,7 @@ async fn give_context(login: &str, machine: &Machine, node: &mut Process, report
             Ok(_) => report.changed(format!("gave {login} the context {context}: posthousectl needs no sudo")),
             Err(cause) => problem = Some(format!("{login} has no context, and needs sudo for posthousectl\n{cause}")),
         }
-    } else if let Err(cause) = system::output(&ctl(command!("--context", context, "front list"))).await {
+    } else if let Err(cause) = try_context(&ctl, machine).await {
         let remove = command!("posthousectl context remove", context);
         problem = Some(format!(
             "the context {context} of {login} does not work. For a new context: {remove}, and repeat the setup\n{cause}"
@@ -66,6 +66,18 @@ async fn give_context(login: &str, machine: &Machine, node: &mut Process, report
     }
     problem.iter().for_each(|problem| report.warn(problem));
     Ok(())
+}
+
+/// A context learns the nodes' addresses from a status. If all machines have moved, it must be told the first address.
+async fn try_context(
+    ctl: &impl Fn(CommandLine) -> CommandLine,
+    machine: &Machine,
+) -> std::result::Result<String, String> {
+    let with_context = || command!("--context", machine.cluster);
+    let taught = with_context().words("--endpoint").value(&machine.cluster_socket()).words("cluster status");
+    // It also fails while the cluster is not healthy.
+    let _ = system::output(&ctl(taught)).await;
+    system::output(&ctl(with_context().words("front list"))).await
 }
 
 /// Issues a certificate, and returns a file as `user add` writes it.

@@ -17,9 +17,11 @@ use rustls::CertificateError;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::checks::{firewall_rules, listed};
+use super::checks::listed;
 use super::error::{Obstacle, Result, SetupError};
-use super::machine::Machine;
+use super::firewall;
+use super::machine::{Machine, SMTP_PORTS};
+use super::terminal::print;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -55,7 +57,7 @@ pub(super) async fn survey(token: &JoinTokenText) -> Result<v1::SurveyReply> {
 /// Tries the ports between this machine and each running member, both ways, and compares their clocks.
 pub(super) async fn check_links(token: &JoinTokenText, survey: &v1::SurveyReply, machine: &Machine) -> Result<()> {
     // A port that is taken has a listener already. The kernel completes connections that are never accepted.
-    let _listeners: Vec<_> = machine.node_sockets().iter().map(TcpListener::bind).collect();
+    let _listeners: Vec<_> = tried_sockets(machine).iter().map(TcpListener::bind).collect();
     let running = survey.nodes.iter().filter(|node| node.answers);
     let mut found = SetupError::default();
     for result in join_all(running.map(|node| check_link(token, node, machine))).await {
@@ -64,9 +66,14 @@ pub(super) async fn check_links(token: &JoinTokenText, survey: &v1::SurveyReply,
     found.into_result()
 }
 
+/// The sockets of the node, and the first socket of the front.
+fn tried_sockets(machine: &Machine) -> Vec<SocketAddr> {
+    [machine.node_sockets(), vec![SocketAddr::new(machine.address, SMTP_PORTS[0].0)]].concat()
+}
+
 async fn check_link(token: &JoinTokenText, node: &v1::SurveyedNode, machine: &Machine) -> Result<()> {
     let name = &node.name;
-    let rules = firewall_rules(machine.address);
+    let rules = firewall::rules(machine.address).await;
     let mut found = SetupError::default();
 
     let tries =
@@ -81,13 +88,22 @@ async fn check_link(token: &JoinTokenText, node: &v1::SurveyedNode, machine: &Ma
         found.0.push(Obstacle::new(what, cause, format!("allow on {name}:\n{rules}")));
     }
 
-    let ports = machine.node_sockets().iter().map(SocketAddr::port).map(u32::from).collect();
+    let ports = tried_sockets(machine).iter().map(SocketAddr::port).map(u32::from).collect();
     let request = v1::SurveyRequest { address: machine.address.to_string(), ports, ..Default::default() };
     let asked_ms = now_ms();
     let reply = found.note(ask(token, &node.address, request).await.map_err(|status| explain(&node.address, status)));
     let Some(reply) = reply else { return found.into_result() };
-    if !reply.closed_ports.is_empty() {
-        let what = format!("{name} cannot connect to port {} of this machine", listed(&reply.closed_ports));
+    let (of_devices, of_nodes): (Vec<u32>, Vec<u32>) =
+        reply.closed_ports.iter().partition(|port| **port == u32::from(SMTP_PORTS[0].0));
+    // No obstacle: a firewall may open that port to devices alone.
+    if of_nodes.is_empty() && !of_devices.is_empty() {
+        print(format!(
+            "warning  {name} cannot connect to port {} of this machine, so devices may not either",
+            listed(&of_devices)
+        ));
+    }
+    if !of_nodes.is_empty() {
+        let what = format!("{name} cannot connect to port {} of this machine", listed(&of_nodes));
         let cause = "a firewall on this machine or on the way closes these ports";
         found.0.push(Obstacle::new(what, cause, format!("allow on this machine:\n{rules}")));
     }

@@ -13,6 +13,7 @@ use super::cluster::NEW_LINE;
 use super::error::{Obstacle, Result};
 use super::files::{self, FRONT_FILE, NODE_FILE, NODE_LIST, NODE_SECRET};
 use super::machine::{self, FRONT_DATA, Machine, NODE_DATA};
+use super::new_address;
 use super::system::{self, NODE_UNIT};
 use super::values::{fqdn, node_name};
 
@@ -30,8 +31,7 @@ pub(super) async fn find_earlier(args: &SetupArgs) -> Result<Option<Machine>> {
     let is_here = |address: &IpAddr| local.iter().any(|local| local.network.addr() == *address);
     let of_another = |name: &str, cause: String| {
         let fix = format!(
-            "if this is {name} with a new address, stop keepalived, posthouse-front and posthouse-node,\n\
-             and write the new address into {NODE_FILE} and {FRONT_FILE}.\n\
+            "if this is {name} with a new address, add --address with that address.\n\
              Only if it is a copy, as from a template, delete the copied keys and mail:\n{}",
             checks::reset(&data_dir)
         );
@@ -76,7 +76,8 @@ pub(super) async fn find_earlier(args: &SetupArgs) -> Result<Option<Machine>> {
             };
             checks::nothing_exists(&[FRONT_FILE, NODE_SECRET, NODE_LIST])?;
             let fqdn = fqdn(args, &name, None).await;
-            Machine::new(name, fqdn, address)
+            // The certificate is in the data, so a repeated first command must not be refused for its name.
+            Machine { smtp_name: args.smtp_name.clone(), ..Machine::new(name, fqdn, address) }
         }
     };
 
@@ -103,7 +104,7 @@ pub(super) async fn find_earlier(args: &SetupArgs) -> Result<Option<Machine>> {
         machine.address = configured_address()?.unwrap_or(machine.address);
         machine.fqdn = machine::node_config()?.fqdn();
     }
-    if !is_here(&machine.address) {
+    if !is_here(&machine.address) && !new_address::is_wanted(&machine, args) {
         let cause = format!("its files are for {}, which is no address of this machine", machine.address);
         return Err(of_another(&machine.name, cause).into());
     }
@@ -133,11 +134,12 @@ pub(super) fn must_fit(mut earlier: Machine, args: &SetupArgs, survey: Option<&S
 
     let flags = [
         ("--name", args.name.clone(), earlier.name.clone(), "see \"Move or rename a node\" in docs/operations.md"),
+        // A member can get a new address.
         (
             "--address",
-            args.address.map(|address| address.to_string()),
+            args.address.filter(|_| !earlier.is_member).map(|new| new.to_string()),
             earlier.address.to_string(),
-            "see \"Move or rename a node\" in docs/operations.md",
+            "",
         ),
         ("--fqdn", args.fqdn.clone(), earlier.fqdn.clone(), "edit /etc/posthouse/node.toml"),
         ("--cluster", args.cluster.clone(), earlier.cluster.clone(), "set up a new cluster"),

@@ -19,6 +19,8 @@ pub(super) const NODE_SECRET: &str = "/etc/posthouse/node.secret";
 /// `join.discover_file`.
 pub(super) const NODE_LIST: &str = "/etc/posthouse/nodes";
 pub(super) const RECORD: &str = "/etc/posthouse/setup.json";
+/// The cluster's list as this machine has last got it.
+pub(super) const LAST_VIRTUAL_IPS: &str = "/etc/posthouse/virtual-ips.json";
 pub(super) const KEEPALIVED_FILE: &str = "/etc/keepalived/keepalived.conf";
 pub(super) const PEER_LIST: &str = "/etc/keepalived/posthouse-peers.conf";
 pub(super) const KEEPALIVED_DROP_IN: &str = "/etc/systemd/system/keepalived.service.d/posthouse.conf";
@@ -63,6 +65,13 @@ pub(super) fn write(path: &str, text: &str) -> Result<bool> {
     Ok(true)
 }
 
+pub(super) fn remove(path: &str) -> Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(Obstacle::of_file(Path::new(path), error).into()),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
 pub(super) fn read(path: &str) -> Result<Option<String>> {
     match text_file::read_bytes(Path::new(path), FILE_BYTES_MAX) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
@@ -83,7 +92,8 @@ pub(super) fn includes_peer_list(keepalived_file: &str) -> bool {
 
 /// A keepalived with another file may serve something else.
 pub(super) fn is_keepalived_ours() -> Result<bool> {
-    Ok(read(KEEPALIVED_FILE)?.is_some_and(|text| includes_peer_list(&text)))
+    Ok(read(KEEPALIVED_FILE)?.is_some_and(|text| includes_peer_list(&text))
+        || author(KEEPALIVED_FILE)? == Author::Setup)
 }
 
 fn marked(body: &str) -> String {

@@ -1,11 +1,11 @@
 //! Calls to the node and front of this machine, over their local sockets.
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use posthouse_policy::state::SETUP_REASON;
+use posthouse_client::virtual_ips::{self, served_in};
+use posthouse_policy::state::{SETUP_REASON, VirtualIp};
 use posthouse_proto::rpc::{self, AdminClient};
 use posthouse_proto::v1::{self, local_client::LocalClient};
 use posthouse_proto::words::LocalState;
@@ -70,8 +70,23 @@ impl Process {
         Ok(())
     }
 
-    pub(super) async fn virtual_addresses(&mut self) -> Result<Vec<IpAddr>> {
-        Ok(self.setting("virtual_addresses").await?.split(',').filter_map(|text| text.trim().parse().ok()).collect())
+    /// The list that the machines follow, if the cluster has such a list.
+    pub(super) async fn served(&mut self) -> Result<Option<Vec<VirtualIp>>> {
+        let served = self.admin.send(rpc::ListFronts, &v1::ListRequest::default()).await?.served;
+        Ok(served.map(|served| served.addresses.iter().filter_map(|one| served_in(one).ok()).collect()))
+    }
+
+    /// That list, or else the addresses of the setting.
+    pub(super) async fn virtual_ips(&mut self) -> Result<Vec<VirtualIp>> {
+        if let Some(served) = self.served().await? {
+            return Ok(served);
+        }
+        Ok(self
+            .setting("virtual_addresses")
+            .await?
+            .split(',')
+            .filter_map(|text| virtual_ips::parse(text).ok())
+            .collect())
     }
 }
 

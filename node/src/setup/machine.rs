@@ -33,6 +33,9 @@ pub(super) struct Machine {
     pub smtp_name: Option<String>,
     /// `None`: those of the cluster, which only the running node can name.
     pub virtual_ips: Option<VirtualIps>,
+    /// The addresses of the last `--vip` here. A later `--vip` gives up no others. `None` in a record of 0.5.0.
+    #[serde(default)]
+    pub named_virtual_ips: Option<Vec<IpAddr>>,
     /// The node and front files are not setup's, so it only looks after keepalived. The node reads this field too.
     pub is_by_hand: bool,
     /// It creates the cluster, and has not finished.
@@ -46,8 +49,9 @@ pub(super) struct Machine {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct VirtualIps {
+    /// The card for addresses outside the machine's networks. Empty: the machine runs no keepalived.
     pub interface: String,
-    /// Empty: the machine runs no keepalived.
+    /// As of the last run. The service `posthouse-peers` follows later changes.
     pub networks: Vec<IpNet>,
 }
 
@@ -68,6 +72,7 @@ impl Machine {
             token_id: String::new(),
             smtp_name: None,
             virtual_ips: None,
+            named_virtual_ips: None,
             is_by_hand: false,
             is_founding: false,
             is_member: false,
@@ -90,6 +95,15 @@ impl Machine {
         self.virtual_ips.iter().flat_map(|vips| &vips.networks).map(IpNet::addr).collect()
     }
 
+    pub(super) fn interface(&self) -> Option<&str> {
+        self.virtual_ips.as_ref().map(|vips| vips.interface.as_str()).filter(|interface| !interface.is_empty())
+    }
+
+    /// Whether the machine runs no keepalived.
+    pub(super) fn has_no_virtual_ip(&self) -> bool {
+        self.interface().is_none()
+    }
+
     /// Where devices and browsers connect.
     pub(super) fn public_address(&self) -> IpAddr {
         let vip = self.vips().into_iter().find(|vip| vip.is_ipv4() == self.address.is_ipv4());
@@ -110,8 +124,8 @@ impl Machine {
         [self.cluster_socket()].into_iter().chain(smtp).collect()
     }
 
-    pub(super) fn front_sockets(&self) -> Vec<SocketAddr> {
-        let mut addresses: Vec<IpAddr> = self.vips().into_iter().chain([self.address]).map(any_address).collect();
+    pub(super) fn front_sockets(&self, vips: &[IpAddr]) -> Vec<SocketAddr> {
+        let mut addresses: Vec<IpAddr> = vips.iter().copied().chain([self.address]).map(any_address).collect();
         addresses.sort();
         addresses.dedup();
         addresses.into_iter().flat_map(|address| SMTP_PORTS.map(|(port, _)| SocketAddr::new(address, port))).collect()
@@ -152,10 +166,10 @@ cluster_exists = true
         )
     }
 
-    pub(super) fn front_file(&self, name: &str) -> String {
+    pub(super) fn front_file(&self, name: &str, vips: &[IpAddr]) -> String {
         let address = self.address;
         let own = self.cluster_socket();
-        let sockets = self.front_sockets().into_iter();
+        let sockets = self.front_sockets(vips).into_iter();
         let listen: String = sockets.map(|socket| format!("\n[[listen]]\naddress = \"{socket}\"\n")).collect();
         format!(
             r#"# You may edit this file: docs/front-file.md. Setup keeps your changes.

@@ -9,16 +9,20 @@ mod cluster;
 mod earlier;
 mod error;
 mod files;
+mod firewall;
 mod join_token;
 mod local;
 mod machine;
+mod new_address;
 pub(crate) mod peers;
 mod plan;
+mod reload;
 pub(crate) mod restore;
 mod steps;
 mod system;
 mod terminal;
 mod values;
+mod verify;
 mod virtual_ip;
 
 pub(crate) use args::{SetupArgs, name as parse_name};
@@ -44,20 +48,13 @@ pub(crate) async fn run(args: SetupArgs) -> u8 {
 async fn set_up(mut args: SetupArgs, report: &Report) -> Result<()> {
     let _lock = system::prepare()?;
     let mut plan = Plan::make(&mut args, report).await?;
-    plan.print();
-    let dropped = virtual_ip::dropped(&plan.machine)?;
-    if !dropped.is_empty() {
-        report.warn(format!(
-            "devices will no longer reach {}; to keep an address, name it with a further --vip",
-            checks::listed(&dropped)
-        ));
-    }
+    plan.print().await;
     if args.dry_run {
         plan.print_actions()?;
         return Ok(());
     }
-    let needs_consent = !plan.machine.is_member || !dropped.is_empty();
-    if needs_consent && args.may_ask() && !terminal::confirm("Go on?", dropped.is_empty())? {
+    let needs_consent = !plan.machine.is_member || !plan.dropped.is_empty() || plan.former_address.is_some();
+    if needs_consent && args.may_ask() && !terminal::confirm("Go on?", plan.dropped.is_empty())? {
         return Err(Obstacle::new(
             "not confirmed",
             "the answer was not yes",
@@ -66,7 +63,11 @@ async fn set_up(mut args: SetupArgs, report: &Report) -> Result<()> {
         .into());
     }
 
-    let mut node = steps::start_node(&mut plan, report).await?;
+    if plan.former_address.is_some() {
+        new_address::rewrite_files(&plan.machine, report).await?;
+    }
+    new_address::add_peers(&args.peer)?;
+    let mut node = steps::start_node(&mut plan, &args, report).await?;
     if matches!(args.join, Some(Some(_))) {
         join_token::revoke_logged(&plan.machine.token_id, &mut node, report).await?;
     }
@@ -75,7 +76,7 @@ async fn set_up(mut args: SetupArgs, report: &Report) -> Result<()> {
     if plan.machine.is_by_hand {
         return Ok(());
     }
-    steps::verify(&plan, report).await?;
+    verify::devices_get_through(&plan.machine, &mut node, report).await?;
     steps::report_way_out(&plan, &mut node, report).await?;
     caller::finish(&mut plan.machine, &mut node, report).await
 }

@@ -1,6 +1,6 @@
-//! The service `posthouse-peers`: keeps keepalived's peers and the addresses of `[join]` like the cluster's, and stops
-//! keepalived on a machine whose front was removed. It runs as root and asks only the front of its machine. Of the answer
-//! it writes nothing but addresses that it has parsed.
+//! The service `posthouse-peers`: keeps keepalived's peers and virtual IPs and the addresses of `[join]` like the
+//! cluster's, and stops keepalived on a machine whose front was removed. It runs as root and asks only the front of its
+//! machine. Of the answer it writes nothing but addresses that it has parsed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -13,50 +13,56 @@ use posthouse_proto::v1::{PeersReply, PeersRequest, front_peers_client::FrontPee
 use posthouse_runtime::interfaces::is_machine_address;
 use posthouse_runtime::join_section::JOIN_ADDRESSES_MAX;
 use posthouse_runtime::shutdown::Scope;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::error::{Obstacle, Result, SetupError};
 use super::files::{self, KEEPALIVED_FILE, NODE_LIST, PEER_LIST, is_keepalived_ours};
 use super::machine::{Machine, front_config};
 use super::system::{self, KEEPALIVED_UNIT};
-use super::{args, local};
+use super::virtual_ip::follower::AddressFollower;
+use super::{args, local, reload};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long keepalived waits at a boot for the cluster's list. Then it starts with the last list.
 const START_WAIT: Duration = Duration::from_secs(10);
+/// At a boot, the first answer may come from this machine's own node, which is still catching up.
+const START_ANSWERS: usize = 3;
 /// A removed front stays a peer this long. Without advertisements it would take the virtual IP before it stops.
 const REMOVED_STAYS: Duration = Duration::from_secs(60);
 const HEADER: &str = "# The service posthouse-peers replaces this file when the cluster changes.\n";
-/// These files note what is left to do, also for the next process of this service.
-const MUST_RELOAD: &str = "/run/posthouse-peers/must-reload";
+/// Notes that this service has stopped keepalived, also for its next process.
 const HAS_STOPPED: &str = "/run/posthouse-peers/has-stopped";
 
 /// Runs until `scope` ends.
 pub(crate) async fn follow(scope: Scope) -> std::result::Result<(), SetupError> {
-    let mut follower =
-        Follower { own: own_address()?, socket: front_config()?.front.socket(), absent_since: BTreeMap::new() };
+    let mut follower = Follower::new(own_address()?, front_config()?.front.socket());
     let began = Instant::now();
     let mut is_starting = true;
+    let mut answers = 0;
     let mut last_error = None;
     loop {
-        let mut round = follower.round().await;
-        if is_starting && (matches!(round, Ok(true)) || began.elapsed() > START_WAIT) {
+        let next_round = Instant::now() + INTERVAL;
+        let mut round = follower.round(is_starting).await;
+        answers += usize::from(is_starting && matches!(round, Ok(true)));
+        let runs_already = is_starting && answers > 0 && system::is_active(KEEPALIVED_UNIT).await;
+        let may_wait = answers < START_ANSWERS && began.elapsed() < START_WAIT;
+        if is_starting && (!may_wait || runs_already || answers > 0 && !is_keepalived_ours()?) {
             is_starting = false;
             tell_serving();
         }
         // systemd makes a job of keepalived wait until this service has started.
         if !is_starting {
-            round = reload().await.and(round);
+            round = reload::if_noted().await.and(round);
         }
         let error = round.err().map(|error| error.to_string());
         if let Some(error) = error.as_ref().filter(|error| Some(*error) != last_error.as_ref()) {
-            tracing::warn!(error, "the lists of peers stay as they are");
+            tracing::warn!(error, "the lists of addresses stay as they are");
         }
         last_error = error;
         tokio::select! {
             () = scope.ended() => return Ok(()),
-            () = sleep(INTERVAL) => {}
+            () = sleep_until(next_round) => {}
         }
     }
 }
@@ -66,20 +72,43 @@ struct Follower {
     socket: PathBuf,
     /// Peers that the cluster no longer has.
     absent_since: BTreeMap<IpAddr, Instant>,
+    addresses: AddressFollower,
 }
 
 impl Follower {
+    fn new(own: IpAddr, socket: PathBuf) -> Self {
+        Self { own, socket, absent_since: BTreeMap::new(), addresses: AddressFollower::default() }
+    }
+
     /// Returns whether a node with a quorum has answered.
-    async fn round(&mut self) -> Result<bool> {
+    async fn round(&mut self, is_starting: bool) -> Result<bool> {
         let before = files::read(PEER_LIST)?.unwrap_or_default();
-        let listed = listed_fronts(&before);
-        let reply = self.exchange(&listed).await?;
-        if reply.is_removed {
-            return stop_keepalived().await.map(|()| true);
+        let reply = match self.exchange(&listed_fronts(&before)).await {
+            Ok(reply) if reply.is_removed => return stop_keepalived().await.map(|()| true),
+            Ok(reply) => reply,
+            Err(error) => {
+                self.addresses.round(self.own, &PeersReply::default(), is_starting).await?;
+                return Err(error);
+            }
+        };
+        let has_quorum = !reply.front_addresses.is_empty();
+        if has_quorum {
+            self.follow_peers(&reply, &before)?;
         }
-        if reply.front_addresses.is_empty() {
-            return Ok(false);
+        // The peers do not wait for the questions to the network.
+        if !is_starting {
+            reload::if_noted().await?;
         }
+        self.addresses.round(self.own, &reply, is_starting).await?;
+        if has_quorum {
+            resume_keepalived().await?;
+        }
+        Ok(has_quorum)
+    }
+
+    /// `before` is the text of [`PEER_LIST`].
+    fn follow_peers(&mut self, reply: &PeersReply, before: &str) -> Result<()> {
+        let listed = listed_fronts(before);
         // The machine may have got another address.
         if !reply.front_addresses.contains(&self.own.to_string()) {
             self.own = own_address()?;
@@ -89,23 +118,22 @@ impl Follower {
         let peers: Vec<String> = peers.iter().map(ToString::to_string).collect();
         let text = format!("{HEADER}{}", unicast(self.own, &peers));
         if text != before {
-            files::write(MUST_RELOAD, "")?;
+            reload::note()?;
             files::write(PEER_LIST, &text)?;
             tracing::info!(peers = peers.join(" "), "wrote the peers of keepalived");
         }
-        files::write(NODE_LIST, &node_list(&reply.node_addresses))?;
-        resume_keepalived().await.map(|()| true)
+        files::write(NODE_LIST, &node_list(&reply.node_addresses)).map(drop)
     }
 
     async fn exchange(&self, listed: &BTreeSet<IpAddr>) -> Result<PeersReply> {
         let has_no_virtual_ip =
-            Machine::load()?.is_some_and(|machine| !machine.is_by_hand && machine.vips().is_empty());
+            Machine::load()?.is_some_and(|machine| !machine.is_by_hand && machine.has_no_virtual_ip());
         let is_in_use = is_keepalived_ours()? || !Path::new(KEEPALIVED_FILE).exists() || has_no_virtual_ip;
-        let listed =
-            if Path::new(MUST_RELOAD).exists() { Vec::new() } else { listed.iter().map(ToString::to_string).collect() };
+        let listed = if reload::is_noted() { Vec::new() } else { listed.iter().map(ToString::to_string).collect() };
         // A new connection each time: after a reload of the front, an open connection would stay with its old process.
         let mut front = FrontPeersClient::new(local::channel(self.socket.clone(), CALL_TIMEOUT));
-        let reply = front.exchange(PeersRequest { is_in_use, listed, has_no_virtual_ip }).await;
+        let machine = self.addresses.report()?;
+        let reply = front.exchange(PeersRequest { is_in_use, listed, has_no_virtual_ip, machine }).await;
         let silent =
             |cause: &str| Obstacle::new("the front does not answer", cause, "sudo systemctl status posthouse-front");
         Ok(reply.map_err(|status| silent(status.message()))?.into_inner())
@@ -128,7 +156,7 @@ impl Follower {
 
 /// The peers in the text of [`PEER_LIST`].
 pub(super) fn listed_fronts(text: &str) -> BTreeSet<IpAddr> {
-    files::words(text).filter_map(|words| words[0].parse().ok()).collect()
+    files::words(text).filter_map(|words| words[0].parse().ok()).filter(|peer| is_machine_address(*peer)).collect()
 }
 
 /// The addresses that can be peers of `own`.
@@ -157,16 +185,6 @@ fn own_address() -> Result<IpAddr> {
     Ok(front_config()?.front.dial_from.unwrap_or(machine.address))
 }
 
-async fn reload() -> Result<()> {
-    if !Path::new(MUST_RELOAD).exists() {
-        return Ok(());
-    }
-    if is_keepalived_ours()? {
-        system::systemctl("try-reload-or-restart", KEEPALIVED_UNIT).await?;
-    }
-    remove(MUST_RELOAD)
-}
-
 async fn stop_keepalived() -> Result<()> {
     // The first time also without a running keepalived, whose start may be waiting for this service.
     let is_stopped = Path::new(HAS_STOPPED).exists() && !system::is_active(KEEPALIVED_UNIT).await;
@@ -188,11 +206,7 @@ async fn resume_keepalived() -> Result<()> {
         tracing::info!("the cluster has this front again: keepalived is started");
         system::systemctl("start --no-block", KEEPALIVED_UNIT).await?;
     }
-    remove(HAS_STOPPED)
-}
-
-fn remove(path: &str) -> Result<()> {
-    Ok(std::fs::remove_file(path).map_err(|error| Obstacle::of_file(Path::new(path), error))?)
+    files::remove(HAS_STOPPED)
 }
 
 #[cfg(test)]
@@ -223,8 +237,7 @@ mod tests {
 
     #[test]
     fn a_removed_front_stays_a_peer_for_a_minute() {
-        let mut follower =
-            Follower { own: "10.0.0.1".parse().unwrap(), socket: PathBuf::new(), absent_since: BTreeMap::new() };
+        let mut follower = Follower::new("10.0.0.1".parse().unwrap(), PathBuf::new());
         let listed = listed_fronts("10.0.0.2\n10.0.0.3\n");
         let left = listed_fronts("10.0.0.2\n");
         let start = Instant::now();

@@ -1,14 +1,18 @@
 //! Decides what this machine becomes, from the flags, the answers, what is on its disk, and what the cluster says. Writes
 //! nothing.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 
+use ipnet::IpNet;
+use posthouse_client::keepalived::Group;
+use posthouse_client::virtual_ips;
 use posthouse_core::pki::JoinTokenText;
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::SurveyReply;
-use posthouse_runtime::interfaces::{LocalAddress, has_interface};
+use posthouse_runtime::interfaces::has_interface;
 
-use super::args::{SetupArgs, Vip};
+use super::args::SetupArgs;
 use super::checks::{self, listed};
 use super::cluster;
 use super::earlier::{find_earlier, must_fit};
@@ -18,16 +22,21 @@ use super::files::{
 };
 use super::join_token;
 use super::local::Process;
-use super::machine::{self, Machine, Replaced};
+use super::machine::{self, Machine, Replaced, VirtualIps};
 use super::system::{self, FRONT_UNIT, KEEPALIVED_UNIT, NODE_UNIT, PEERS_UNIT};
 use super::terminal::{self, Report, print};
 use super::values::{ask_questions, local_address, new_machine};
+use super::virtual_ip::placement::Surroundings;
+use super::virtual_ip::{choice, cluster_list, keepalived};
+use super::{firewall, new_address};
 
 pub(super) struct Plan {
     pub machine: Machine,
-    /// The machine's address, with its interface.
-    pub own: LocalAddress,
     pub token: Option<String>,
+    /// The virtual IPs that the flags give up.
+    pub dropped: Vec<IpAddr>,
+    /// The member's address before this run, if it gets another address.
+    pub former_address: Option<IpAddr>,
 }
 
 impl Plan {
@@ -60,16 +69,29 @@ impl Plan {
         if let Some(token) = &token {
             machine.token_id.clone_from(&token.id);
         }
+        let mut former_address = None;
+        if let Some(new) = args.address.filter(|_| new_address::is_wanted(&machine, args)) {
+            new_address::must_be_possible(&machine).await?;
+            former_address = Some(std::mem::replace(&mut machine.address, new));
+        }
+        if machine.named_virtual_ips.is_none() {
+            machine.named_virtual_ips = Some(machine.vips());
+        }
         let own = local_address(machine.address)?;
         if args.interface.is_none() && !args.vip.is_empty() {
-            let earlier = machine.virtual_ips.as_ref().map(|vips| vips.interface.clone());
+            let earlier = machine.interface().map(str::to_owned);
             args.interface = earlier.filter(|earlier| *earlier != own.interface && has_interface(earlier));
         }
-        let mut plan = Self { machine, own, token: text };
+        let dropped = cluster_list::dropped(&machine, args, report).await?;
+        let mut plan = Self { machine, token: text, dropped, former_address };
 
         let mut found = SetupError::default();
         found.note(plan.choose_virtual_ips(args, survey.as_ref()).await);
-        found.note(checks::programs(!plan.machine.vips().is_empty()));
+        found.note(checks::programs(!plan.machine.has_no_virtual_ip()));
+        // Devices may be meant to reach only other machines. And a member's dry run is the way to get the rules.
+        if !(plan.machine.has_no_virtual_ip() || plan.machine.is_member && args.dry_run) {
+            found.note(firewall::must_let_devices_in(plan.machine.address).await);
+        }
         if !plan.machine.is_by_hand
             && files::author(FRONT_FILE)? != Author::Edited
             && files::author(NODE_FILE)? != Author::Edited
@@ -88,6 +110,15 @@ impl Plan {
         } else if !plan.machine.is_member {
             report.verified("no port, address or file is in the way");
         }
+        if plan.machine.is_member && !plan.machine.is_by_hand && args.smtp_name.is_some() && !Path::new(RECORD).exists()
+        {
+            report.warn(format!(
+                "the data of cluster {} are still here, so setup goes on with its configuration, certificate and mail.\n\
+                 To delete all that and begin again:\n{}",
+                plan.machine.cluster,
+                checks::reset(&machine::data_directory()?)
+            ));
+        }
         if checks::is_dynamic(plan.machine.address).await {
             report.warn(format!(
                 "{} is leased, as by DHCP, and must not change: make it static, or reserve it",
@@ -100,28 +131,18 @@ impl Plan {
     /// Takes the virtual IPs of the flags, of the last run, or of the cluster. A member whose node is stopped gets the last
     /// only when the node runs.
     pub(super) async fn choose_virtual_ips(&mut self, args: &SetupArgs, survey: Option<&SurveyReply>) -> Result<()> {
-        let earlier = self.machine.vips();
-        if args.no_vip
-            && files::is_keepalived_ours()?
-            && (system::is_active(KEEPALIVED_UNIT).await || system::is_enabled(KEEPALIVED_UNIT).await)
-        {
-            let cause = "keepalived is set up here for a virtual IP";
-            return Err(Obstacle::new(
-                "--no-vip does not fit this machine",
-                cause,
-                "sudo systemctl disable --now keepalived",
-            )
-            .into());
+        if args.no_vip {
+            return self.choose_no_virtual_ip().await;
         }
-        let is_unchanged = args.vip.is_empty() && !args.no_vip && args.interface.is_none();
-        if is_unchanged && let Some(vips) = &self.machine.virtual_ips {
-            return checks::keepalived_file(vips);
+        let present = keepalived::present()?;
+        if args.vip.is_empty() && args.interface.is_none() && self.machine.virtual_ips.is_some() {
+            return self.keep_virtual_ips(&present);
         }
         let of_cluster = match survey {
-            Some(survey) => survey.virtual_addresses.iter().filter_map(|text| text.parse().ok()).collect(),
+            Some(survey) => survey.virtual_addresses.iter().filter_map(|text| virtual_ips::parse(text).ok()).collect(),
             None if !self.machine.is_member => Vec::new(),
             None if system::is_active(NODE_UNIT).await => {
-                Process::at(machine::node_config()?.socket()).virtual_addresses().await?
+                Process::at(machine::node_config()?.socket()).virtual_ips().await?
             }
             None => {
                 self.machine.virtual_ips = None;
@@ -129,20 +150,45 @@ impl Plan {
             }
         };
 
-        let mut wanted = args.vip.clone();
-        if wanted.is_empty() && !args.no_vip {
-            let known = if earlier.is_empty() { &of_cluster } else { &earlier };
-            wanted = known.iter().map(|&address| Vip { address, network: None }).collect();
-        }
+        let mut ours: Vec<IpAddr> = of_cluster.iter().map(|vip| vip.address).collect();
         if survey.is_some()
-            && let Some(other) = wanted.iter().find(|vip| !of_cluster.contains(&vip.address))
+            && let Some(other) = args.vip.iter().find(|vip| !ours.contains(&vip.address))
         {
             let what = format!("{} is no virtual IP of the cluster", other.address);
             let fix = "leave --vip out: a further machine gets the virtual IPs of the cluster";
             return Err(Obstacle::new(what, "only this machine would hold it", fix).into());
         }
-        let vips = checks::virtual_ips(&wanted, &[of_cluster, earlier].concat(), &self.own, args).await?;
-        checks::keepalived_file(self.machine.virtual_ips.insert(vips))
+        ours.extend(keepalived::addresses(&present));
+        let surroundings = Surroundings::read(self.machine.address, args.interface.as_deref(), Vec::new()).await?;
+        let vips = match args.vip.is_empty() {
+            true => choice::of_cluster(&of_cluster, args, &surroundings)?,
+            false => choice::of_flags(args, &ours, &surroundings).await?,
+        };
+        let networks = &self.machine.virtual_ips.insert(vips).networks;
+        if networks.is_empty() { Ok(()) } else { choice::file_must_fit(networks) }
+    }
+
+    async fn choose_no_virtual_ip(&mut self) -> Result<()> {
+        if files::is_keepalived_ours()?
+            && (system::is_active(KEEPALIVED_UNIT).await || system::is_enabled(KEEPALIVED_UNIT).await)
+        {
+            let cause = "keepalived is set up here for a virtual IP";
+            let fix = "sudo systemctl disable --now keepalived";
+            return Err(Obstacle::new("--no-vip does not fit this machine", cause, fix).into());
+        }
+        self.machine.virtual_ips = Some(VirtualIps::default());
+        Ok(())
+    }
+
+    /// keepalived's file is newer than the record, if the machine has followed the cluster since the last run.
+    fn keep_virtual_ips(&mut self, present: &[Group]) -> Result<()> {
+        let Some(vips) = self.machine.virtual_ips.as_mut().filter(|vips| !vips.interface.is_empty()) else {
+            return Ok(());
+        };
+        if files::is_keepalived_ours()? {
+            vips.networks = choice::networks(present.iter().flat_map(|group| &group.addresses));
+        }
+        choice::file_must_fit(&vips.networks)
     }
 
     /// Checks that the cluster can take this name and address, and finds the node that it replaces.
@@ -200,9 +246,10 @@ impl Plan {
         }
     }
 
-    pub(super) fn print(&self) {
+    pub(super) async fn print(&self) {
         let Machine { name, fqdn, cluster, address, .. } = &self.machine;
         let role = match &self.machine.replaces {
+            _ if let Some(former) = self.former_address => format!("this machine moves from {former}"),
             _ if self.machine.is_member => "this machine has joined before".to_owned(),
             _ if self.machine.is_founding => "new".to_owned(),
             Some(replaced) => format!("this machine replaces {}", replaced.name),
@@ -211,10 +258,12 @@ impl Plan {
         let vips = match &self.machine.virtual_ips {
             None => "checked when the node runs".to_owned(),
             Some(vips) if vips.networks.is_empty() => "none".to_owned(),
-            Some(vips) => format!("{} on {}", listed(&vips.networks), vips.interface),
+            Some(vips) => {
+                listed(&vips.networks.iter().map(|network| with_card(*network, &vips.interface)).collect::<Vec<_>>())
+            }
         };
         print(format!("\nMachine     {name} ({fqdn}), {address}\nCluster     {cluster}: {role}\nVirtual IP  {vips}"));
-        let rules = checks::firewall_rules(*address).replace('\n', "\n  ");
+        let rules = firewall::rules(*address).await.replace('\n', "\n  ");
         print(format!("Firewall    not changed. If the machine has a firewall, allow:\n  {rules}"));
         print("");
     }
@@ -226,7 +275,7 @@ impl Plan {
         if !self.machine.is_by_hand {
             paths.extend([NODE_FILE, FRONT_FILE, NODE_SECRET]);
         }
-        if !self.machine.vips().is_empty() {
+        if !self.machine.has_no_virtual_ip() {
             paths.extend([KEEPALIVED_FILE, KEEPALIVED_DROP_IN]);
             units.push(KEEPALIVED_UNIT);
         }
@@ -240,4 +289,11 @@ impl Plan {
         print(format!("would run     {}\nNothing was changed.", listed(&units)));
         Ok(())
     }
+}
+
+/// `other` is the card for an address outside the machine's networks.
+fn with_card(network: IpNet, other: &str) -> String {
+    let local = checks::addresses().unwrap_or_default();
+    let near = local.iter().find(|local| local.network.contains(&network.addr()));
+    format!("{network} on {}", near.map_or(other, |near| &near.interface))
 }

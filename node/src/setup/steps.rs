@@ -1,7 +1,7 @@
 //! Writes the files of node and front, starts both, and brings them into the cluster. Each step looks first whether it is
 //! done.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,16 +13,15 @@ use posthouse_policy::state::FRONT_PREFIX;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_proto::words::LocalState;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
-use super::checks::firewall_rules;
+use super::args::SetupArgs;
 use super::cluster;
 use super::error::{Obstacle, Result};
 use super::files::{self, DIRECTORY, FRONT_FILE, NODE_FILE, NODE_LIST, NODE_SECRET};
 use super::join_token;
 use super::local::{JOIN_TIMEOUT, Process, options};
 use super::machine::{Machine, front_config, node_config};
+use super::new_address;
 use super::plan::Plan;
 use super::system::{self, FRONT_UNIT, NODE_UNIT, PEERS_UNIT, wait_for};
 use super::terminal::Report;
@@ -31,10 +30,9 @@ use super::terminal::Report;
 const NEWS_TIMEOUT: Duration = Duration::from_secs(5);
 /// For a removed node that was allowed again to end its former membership.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
-const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Ends when the node is a member with a quorum, and has the cluster's secret.
-pub(super) async fn start_node(plan: &mut Plan, report: &Report) -> Result<Process> {
+pub(super) async fn start_node(plan: &mut Plan, args: &SetupArgs, report: &Report) -> Result<Process> {
     // First, so that the next run knows the files as setup's.
     plan.machine.save()?;
     if !plan.machine.is_by_hand {
@@ -66,8 +64,9 @@ pub(super) async fn start_node(plan: &mut Plan, report: &Report) -> Result<Proce
         if status.leader.is_some() && status.members.iter().any(|member| member.id == identity.node_id) {
             return Ok(status);
         }
-        Err(Obstacle::new("the node has no leader", "it does not reach most of the nodes", "sudo posthousectl status")
-            .into())
+        let fix =
+            if args.address.is_some() { new_address::go_on(machine) } else { "sudo posthousectl status".to_owned() };
+        Err(Obstacle::new("the node has no leader", "it does not reach most of the nodes", fix).into())
     })
     .await?;
     if !machine.has_secrets {
@@ -91,9 +90,10 @@ fn write_missing_files(machine: &mut Machine, report: &Report) -> Result<()> {
             has_written |= files::write(path, &text)?;
         }
     }
-    for (path, text) in
-        [(NODE_FILE, machine.node_file()), (FRONT_FILE, machine.front_file(&format!("{FRONT_PREFIX}{}", machine.name)))]
-    {
+    for (path, text) in [
+        (NODE_FILE, machine.node_file()),
+        (FRONT_FILE, machine.front_file(&format!("{FRONT_PREFIX}{}", machine.name), &machine.vips())),
+    ] {
         if is_missing(path) {
             has_written |= files::write_own(path, &text)?;
         }
@@ -243,34 +243,6 @@ async fn make_room_for_front(
     Ok(())
 }
 
-/// Connects as a device does.
-pub(super) async fn verify(plan: &Plan, report: &Report) -> Result<()> {
-    let Some(listen) = front_config()?.listen.into_iter().find(|listen| !listen.is_implicit_tls()) else {
-        return Ok(());
-    };
-    let mut socket = listen.address;
-    if socket.ip().is_unspecified() {
-        socket.set_ip(plan.machine.public_address());
-    }
-    wait_for(GREETING_TIMEOUT, async || {
-        let cause = match tokio::time::timeout(GREETING_TIMEOUT, greeting(socket)).await {
-            // A connector may refuse this machine as a client, and that is an answer too.
-            Ok(Ok([b'2' | b'5', ..])) => return Ok(()),
-            Ok(Ok(code)) => format!("it answers {}", code.escape_ascii()),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "no answer".to_owned(),
-        };
-        let fix = format!(
-            "see sudo posthousectl status, and allow on each machine:\n{}",
-            firewall_rules(plan.machine.address)
-        );
-        Err(Obstacle::new(format!("{socket} does not greet"), cause, fix).into())
-    })
-    .await?;
-    report.verified(format!("a node answers at {socket}"));
-    Ok(())
-}
-
 /// Waits until a node that has joined has tried the routes and directories, and says what holds it back.
 pub(super) async fn report_way_out(plan: &Plan, node: &mut Process, report: &Report) -> Result<()> {
     let name = &plan.machine.name;
@@ -295,14 +267,4 @@ pub(super) async fn report_way_out(plan: &Plan, node: &mut Process, report: &Rep
         own.name, plan.machine.address
     ));
     Ok(())
-}
-
-async fn greeting(socket: SocketAddr) -> std::io::Result<[u8; 3]> {
-    let mut stream = TcpStream::connect(socket).await?;
-    let mut code = [0; 3];
-    stream.read_exact(&mut code).await?;
-    // Ends the session in order, so that no log shows a broken connection.
-    let _ = stream.write_all(b"QUIT\r\n").await;
-    let _ = stream.take(4096).read_to_end(&mut Vec::new()).await;
-    Ok(code)
 }

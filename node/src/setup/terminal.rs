@@ -20,6 +20,10 @@ impl Report {
         print(format!("ok       {text}"));
     }
 
+    pub(super) fn untested(&self, text: impl Display) {
+        print(format!("untested {text}"));
+    }
+
     pub(super) fn changed(&self, text: impl Display) {
         self.has_changed.set(true);
         print(format!("done     {text}"));

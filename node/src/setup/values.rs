@@ -30,7 +30,7 @@ pub(super) fn ask_questions(args: &mut SetupArgs) -> Result<Option<String>> {
     if args.vip.is_empty() && !args.no_vip {
         args.vip.extend(ask(
             "Virtual IP, a free address of this network to which devices will send (Enter: none):",
-            args::vip,
+            posthouse_client::virtual_ips::parse,
         )?);
         args.no_vip = args.vip.is_empty();
     }

@@ -1,6 +1,7 @@
 //! Printers that send to the virtual IP while a test changes the site, and a record of the machines that have it.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -33,6 +34,11 @@ type Holders = Vec<(Instant, Vec<String>)>;
 impl Site {
     /// Starts devices in 10.20.31.0/26. Each sends two messages a second, and never retries.
     pub fn start_load(&self, devices: usize) -> SteadyLoad {
+        self.start_load_to(VIRTUAL_IP, devices)
+    }
+
+    /// The same, for another address than the virtual IP of the manual.
+    pub fn start_load_to(&self, address: Ipv4Addr, devices: usize) -> SteadyLoad {
         crate::stalls::watch();
         let tally = Arc::new(Tally {
             sources: (1..63).map(|last| [10, 20, 31, last].into()).collect(),
@@ -46,7 +52,7 @@ impl Site {
         let running = self.running.clone();
         load.thread = Some(std::thread::spawn(move || {
             std::thread::scope(|scope| {
-                scope.spawn(|| inside(Some(&office), || tally.storm(devices, (VIRTUAL_IP, 25).into(), &stop)));
+                scope.spawn(|| inside(Some(&office), || tally.storm(devices, (address, 25).into(), &stop)));
                 running.watch(&stop)
             })
         }));

@@ -4,7 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use posthouse_client::keepalived::{Keepalived, configuration, drop_in, unicast};
+use posthouse_client::keepalived::{CURL, Group, HeldAddress, Keepalived, configuration, drop_in, unicast};
+use posthouse_client::virtual_ips;
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::{Front, Setting};
 use posthouse_runtime::interfaces::{LocalAddress, has_interface};
@@ -33,7 +34,7 @@ pub(crate) struct KeepalivedArgs {
     /// Address of a front on this interface [default: the one from which it connects to nodes]
     #[arg(long, value_name = "NAME=IP")]
     address: Vec<String>,
-    /// VRRP id, from 1 to 255: the same for all fronts, and no other group's on this network
+    /// VRRP id, from 1 to 255: the same for all fronts
     #[arg(long, value_name = "N", default_value_t = 25, value_parser = clap::value_parser!(u8).range(1..))]
     virtual_router_id: u8,
     /// Program of the front, as in the process list
@@ -139,7 +140,8 @@ impl KeepalivedArgs {
 /// # Errors
 /// When the front is unknown, or an address is not valid.
 pub(crate) fn render(args: &KeepalivedArgs, fronts: &[Front]) -> Result<String, Failure> {
-    let vips = args.vip.iter().map(|text| vip(text)).collect::<Result<Vec<_>, _>>()?;
+    let addresses = args.vip.iter().map(|text| vip(text, &args.interface)).collect::<Result<_, _>>()?;
+    let groups = [Group { id: args.virtual_router_id, addresses }];
     for (flag, value) in [
         ("--interface", args.interface.as_str()),
         ("--script-user", &args.script_user),
@@ -149,7 +151,7 @@ pub(crate) fn render(args: &KeepalivedArgs, fronts: &[Front]) -> Result<String, 
         check_word(flag, value)?;
     }
     if args.unit {
-        return Ok(drop_in("posthousectl front render keepalived --unit", &args.interface, &vips));
+        return Ok(drop_in("posthousectl front render keepalived --unit", &groups));
     }
     let Some(own) = fronts.iter().find(|front| front.name == args.front) else {
         let near = nearest(&args.front, fronts.iter().map(|front| front.name.as_str()));
@@ -168,7 +170,7 @@ pub(crate) fn render(args: &KeepalivedArgs, fronts: &[Front]) -> Result<String, 
     for front in fronts.iter().filter(|front| front.name != own.name) {
         peers.push(format!("{}    # {}", address_of(front, args)?, front.name));
     }
-    if vips.iter().all(|vip| vip.contains(':') != own_address.is_ipv6()) {
+    if groups[0].advertised_from(own_address).is_empty() {
         return Err(Failure::usage(
             format!("no --vip is of the same family as {own_address}, the address of front \"{}\"", own.name),
             "keepalived needs one of this family",
@@ -185,12 +187,12 @@ pub(crate) fn render(args: &KeepalivedArgs, fronts: &[Front]) -> Result<String, 
         own_address,
         http,
         peers: &unicast(own_address, &peers),
-        vips: &vips,
         interface: &args.interface,
-        virtual_router_id: args.virtual_router_id,
+        groups: &groups,
         // The kernel reports processes to the first network namespace alone (connector.c).
         process: if args.container { None } else { Some((&args.posthouse, &args.front_file)) },
         script_user: &args.script_user,
+        curl: CURL,
     }))
 }
 
@@ -214,10 +216,9 @@ fn virtual_addresses(settings: &[Setting]) -> Option<Vec<&str>> {
     Some(setting.value.split(',').filter(|word| !word.is_empty()).collect())
 }
 
-fn vip(text: &str) -> Result<String, Failure> {
-    let parsed = text.split_once('/').and_then(|(address, prefix)| {
-        let (address, prefix): (IpAddr, u8) = (address.parse().ok()?, prefix.parse().ok()?);
-        (prefix <= if address.is_ipv4() { 32 } else { 128 }).then(|| format!("{address}/{prefix}"))
+fn vip(text: &str, interface: &str) -> Result<HeldAddress, Failure> {
+    let parsed = virtual_ips::parse(text).ok().and_then(|vip| {
+        Some(HeldAddress { address: vip.address, prefix_length: vip.prefix_length?, interface: interface.to_owned() })
     });
     parsed.ok_or_else(|| {
         Failure::usage(
@@ -297,12 +298,9 @@ mod tests {
     }
 
     #[test]
-    fn a_front_alone_has_no_unicast_lines() {
+    fn a_front_alone_does_not_multicast() {
         let text = render(&args("f1"), &[front("f1", "10.20.0.21")]).unwrap();
-        assert!(
-            !text.contains("unicast") && text.contains("    garp_master_delay 1\n    virtual_ipaddress {\n"),
-            "{text}"
-        );
+        assert!(text.contains("    unicast_peer {\n        127.0.0.2\n    }\n"), "{text}");
         let (opened, closed) = (text.matches('{').count(), text.matches('}').count());
         assert_eq!(opened, closed, "{text}");
     }
@@ -357,13 +355,14 @@ mod tests {
         };
         let blocks = |first: &str, second: &str| {
             format!(
-                "    virtual_ipaddress {{\n        {first} dev eth0\n    }}\n    virtual_ipaddress_excluded {{\n\
-                 \x20       {second} dev eth0\n    }}\n    track_process"
+                "    virtual_ipaddress {{\n        {first}\n    }}\n    virtual_ipaddress_excluded {{\n\
+                 \x20       {second}\n    }}\n    track_process"
             )
         };
         let (four, six) = (both("10.20.0.21"), both("fd00::21"));
-        assert!(four.contains(&blocks("10.20.0.25/24", "fd00::25/64")), "{four}");
-        assert!(six.contains(&blocks("fd00::25/64", "10.20.0.25/24")), "{six}");
+        let lines = ["10.20.0.25/24 dev eth0", "fd00::25/64 dev eth0 preferred_lft 0"];
+        assert!(four.contains(&blocks(lines[0], lines[1])), "{four}");
+        assert!(six.contains(&blocks(lines[1], lines[0])), "{six}");
         assert!(render(&args("f1"), &[front("f1", "fd00::21")]).is_err(), "keepalived would not start");
     }
 
@@ -411,6 +410,7 @@ mod tests {
     fn an_unknown_front_and_a_bad_address_say_what_to_write() {
         let failure = render(&args("f3"), &[front("f1", "10.20.0.21")]).unwrap_err();
         assert_eq!(failure.code(), "PH-FRONT-001");
+        let vip = |text| vip(text, "eth0");
         assert!(vip("10.20.0.25").is_err() && vip("10.20.0.25/33").is_err() && vip("fd00::25/64").is_ok());
         let silent = Front { source_addresses: vec![], ..front("f1", "") };
         assert!(render(&args("f1"), std::slice::from_ref(&silent)).is_err());

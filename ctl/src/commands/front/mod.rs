@@ -2,6 +2,7 @@
 
 mod haproxy;
 mod keepalived;
+pub(crate) mod virtual_ips;
 mod word;
 
 use std::time::Duration;

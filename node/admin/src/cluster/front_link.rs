@@ -134,6 +134,8 @@ impl FrontLink for FrontLinkService {
                 if has_quorum(&context) {
                     let first = view.state.fronts.values().filter_map(|found| found.value.source_addresses.first());
                     told.front_addresses = first.map(ToString::to_string).collect();
+                    told.served = super::fronts::served(&view);
+                    told.questions = context.fronts.questions();
                 }
                 told.front_draining = front.state == MemberState::Draining;
                 front.signing_key_id().clone_into(&mut told.signing_key_id);
@@ -331,7 +333,9 @@ fn front_view(view: &StateView, node: &str, said: PushedReadiness) -> v1::FrontV
         front_draining: false,
         signing_key_id: String::new(),
         signing_key: Vec::new(),
-        virtual_addresses: view.state.settings.virtual_addresses.iter().map(ToString::to_string).collect(),
+        served: None,
+        questions: Vec::new(),
+        virtual_addresses: view.state.settings.virtual_ips().iter().map(ToString::to_string).collect(),
     }
 }
 

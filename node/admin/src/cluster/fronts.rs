@@ -1,9 +1,12 @@
 //! Fronts in the Admin API: their status, draining, and rotation of their signing keys. Status reports of fronts are
 //! only kept in memory, on every node that a front is connected to.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
-use posthouse_policy::advice::{Warning, WarningKind, command};
+use posthouse_client::virtual_ips::{served_in, served_out};
+use posthouse_policy::advice::command;
 use posthouse_policy::state::{Change, FrontSigningKey, MachineKind, MemberState, SecretName, StateView};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
@@ -51,29 +54,43 @@ pub(crate) fn list(view: &StateView, reports: &FrontReports) -> Vec<v1::Front> {
     fronts.collect()
 }
 
-/// For each virtual address, the fronts whose machines hold it.
-pub(crate) fn virtual_addresses(view: &StateView, fronts: &[v1::Front]) -> Vec<v1::VirtualAddress> {
-    let holds = |front: &&v1::Front, address: &String| {
-        front.report.as_ref().is_some_and(|report| report.virtual_addresses.contains(address))
-    };
-    let known = view.state.settings.virtual_addresses.iter().map(ToString::to_string);
-    let found = known.map(|address| {
-        let holding = fronts.iter().filter(|front| holds(front, &address)).map(|front| front.name.clone());
-        v1::VirtualAddress { fronts: holding.collect(), address }
-    });
-    found.collect()
+/// The list that the machines follow.
+pub(crate) fn served(view: &StateView) -> Option<v1::ServedAddresses> {
+    let served = view.state.settings.served_addresses.as_ref()?;
+    Some(v1::ServedAddresses { addresses: served.iter().map(served_out).collect() })
 }
 
-/// Warns of virtual addresses that several machines hold. One that no machine holds is a mail risk.
-pub(crate) fn address_warnings(addresses: &[v1::VirtualAddress]) -> Vec<Warning> {
-    let warning = |found: &v1::VirtualAddress| match found.fronts.as_slice() {
-        [] | [_] => None,
-        several => {
-            let text = format!("{} have {} at once: do they hear each other?", several.join(" and "), found.address);
-            Some(Warning::new(WarningKind::AddressHeldTwice, text).about("address", &found.address))
+/// What the fronts report about each virtual IP.
+pub(crate) fn virtual_addresses(view: &StateView, fronts: &[v1::Front]) -> Vec<v1::VirtualAddress> {
+    view.state.settings.virtual_ips().into_iter().map(|address| reported(address, fronts)).collect()
+}
+
+pub(crate) fn reported(address: IpAddr, fronts: &[v1::Front]) -> v1::VirtualAddress {
+    let mut found = v1::VirtualAddress { address: address.to_string(), ..Default::default() };
+    let mut open_ports = BTreeSet::new();
+    let mut closed_ports = BTreeSet::new();
+    let mut other_macs = BTreeSet::new();
+    for (name, report) in fronts.iter().filter_map(|front| Some((&front.name, front.report.as_ref()?))) {
+        let mut served = report.machine.iter().flat_map(|machine| &machine.served);
+        if served.any(|served| served_in(served).is_ok_and(|served| served.address == address)) {
+            found.served_by.push(name.clone());
         }
-    };
-    addresses.iter().filter_map(warning).collect()
+        if report.virtual_addresses.contains(&found.address) {
+            found.fronts.push(name.clone());
+            let findings = report.machine.iter().flat_map(|machine| &machine.findings);
+            let watched = findings.filter(|finding| finding.question == 0 && finding.address == found.address);
+            other_macs.extend(watched.flat_map(|finding| finding.other_macs.clone()));
+        } else if let Some(check) = report.address_checks.iter().find(|check| check.address == found.address) {
+            if !check.open_ports.is_empty() {
+                found.reached_from.push(name.clone());
+            }
+            open_ports.extend(check.open_ports.iter().copied());
+            closed_ports.extend(check.closed_ports.iter().copied());
+        }
+    }
+    found.closed_ports = closed_ports.difference(&open_ports).copied().collect();
+    found.other_macs = other_macs.into_iter().collect();
+    found
 }
 
 pub(crate) async fn remove(

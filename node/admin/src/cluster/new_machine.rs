@@ -65,7 +65,10 @@ impl NewMachine for NewMachineService {
             now_ms: now_ms(),
             fqdn: view.state.member_named(&context.node_name).map(|own| own.fqdn.clone()).unwrap_or_default(),
             nodes: nodes.collect(),
-            virtual_addresses: view.state.settings.virtual_addresses.iter().map(ToString::to_string).collect(),
+            virtual_addresses: match &view.state.settings.served_addresses {
+                Some(served) => served.iter().map(ToString::to_string).collect(),
+                None => view.state.settings.virtual_addresses.iter().map(ToString::to_string).collect(),
+            },
             closed_ports,
         }))
     }

@@ -24,15 +24,24 @@ struct Lacking {
 /// Warnings for `status`: certificates of the cluster's own CA, because one command adds the address. Other CAs rarely
 /// sign addresses, and then clients use the name.
 pub(crate) fn status_warnings(state: &ClusterState) -> Vec<Warning> {
-    lacking(state, &state.settings.virtual_addresses).iter().filter(|lacking| lacking.own_ca).map(words).collect()
+    lacking(state, &state.settings.virtual_ips()).iter().filter(|lacking| lacking.own_ca).map(words).collect()
 }
 
 /// Warnings for a change of settings that adds virtual addresses, or names the console.
 pub(crate) fn change_warnings(state: &ClusterState, values: &[SettingValue]) -> Vec<Warning> {
     let texts = values.iter().filter(|one| one.key == SETTING).filter_map(|one| one.value.as_deref());
     let addresses = texts.flat_map(|text| text.split(',')).filter_map(|text| text.trim().parse::<IpAddr>().ok());
-    let added: Vec<IpAddr> = addresses.filter(|address| !state.settings.virtual_addresses.contains(address)).collect();
-    lacking(state, &added).iter().map(words).chain(of_console(state, values)).collect()
+    let added: Vec<IpAddr> = addresses.filter(|address| !state.settings.virtual_ips().contains(address)).collect();
+    let not_served = added.iter().filter(|_| state.settings.served_addresses.is_some()).map(|address| {
+        let warning = Warning::remark(format!("this setting does not make the machines take {address}"));
+        warning.remedy("", command!("posthousectl vip add", address))
+    });
+    not_served.chain(address_warnings(state, &added)).chain(of_console(state, values)).collect()
+}
+
+/// Warnings for the certificates that lack these virtual addresses.
+pub(super) fn address_warnings(state: &ClusterState, addresses: &[IpAddr]) -> Vec<Warning> {
+    lacking(state, addresses).iter().map(words).collect()
 }
 
 /// Warns of a new `console_url` whose host is in no certificate.
@@ -67,8 +76,9 @@ pub(crate) fn is_for_host(certificate: &Certificate, host: &str) -> bool {
 pub(crate) fn import_warnings(state: &ClusterState, new: &Certificate) -> Vec<Warning> {
     let Some(old) = state.certificates.get(&new.name) else { return Vec::new() };
     let has = |one: &Certificate, address: &IpAddr| one.names.iter().any(|name| name.parse() == Ok(*address));
-    let lost = state.settings.virtual_addresses.iter().filter(|address| has(&old.value, address) && !has(new, address));
-    lost.map(|address| words(&Lacking { certificate: new.name.clone(), address: *address, own_ca: false })).collect()
+    let lost =
+        state.settings.virtual_ips().into_iter().filter(|address| has(&old.value, address) && !has(new, address));
+    lost.map(|address| words(&Lacking { certificate: new.name.clone(), address, own_ca: false })).collect()
 }
 
 fn lacking(state: &ClusterState, addresses: &[IpAddr]) -> Vec<Lacking> {

@@ -22,3 +22,4 @@ mod route_login;
 pub(super) mod settings;
 mod shared_revision;
 pub(super) mod tls;
+pub(super) mod virtual_ips;

@@ -1,6 +1,7 @@
 //! Certificates in the Admin API: import, issue and list server certificates, set the authorities for client
 //! certificates, and list failed TLS handshakes of all nodes. Private keys are encrypted before they are proposed.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use posthouse_core::config::is_name;
@@ -182,20 +183,47 @@ pub(crate) async fn issue(
         "ecdsa" => KeyType::Ecdsa,
         other => return Err(refused(&format!("\"{other}\" is no type of key"), "--key-type rsa or ecdsa")),
     };
-    let (authority, data_key) = (authority(context)?, context.data_key.clone());
-    let now = OffsetDateTime::now_utc();
-    let certificate = run_blocking(move || issue_certificate(&authority, &data_key, &name, &names, key_type, now))
-        .await
-        .map_err(|error| internal("the certificate cannot be made", error))?;
+    let certificate = issued(context, name, names, key_type).await?;
     let (names, expires_at) = (certificate.names.clone(), rfc3339(certificate.not_after_ms));
     let written = write(context, actor, options, Change::PutCertificate { certificate }, vec![]).await?;
     Ok(v1::IssueCertificateReply { write: Some(written), names, expires_at })
 }
 
+/// Issues the certificates of the cluster's own CA again that lack a virtual IP in `added`, or have one in `removed`.
+pub(super) async fn follow_virtual_ips(
+    context: &Context,
+    actor: &Actor,
+    options: &v1::WriteOptions,
+    added: &[IpAddr],
+    removed: &[IpAddr],
+) -> Result<(), Status> {
+    let view = context.view();
+    let ca_pem = view.state.facts.as_ref().map_or("", |facts| &facts.ca_pem);
+    for old in view.state.certificates.values().map(|found| &found.value) {
+        let mut names = old.names.clone();
+        names.retain(|name| !name.parse().is_ok_and(|address| removed.contains(&address)));
+        names.extend(added.iter().map(ToString::to_string).filter(|address| !old.names.contains(address)));
+        if names == old.names || names.is_empty() || !is_issued_by(&old.chain_pem, ca_pem) {
+            continue;
+        }
+
+        let certificate = issued(context, old.name.clone(), names, KeyType::of(&old.chain_pem)).await?;
+        write(context, actor, Some(options.clone()), Change::PutCertificate { certificate }, vec![]).await?;
+    }
+    Ok(())
+}
+
+async fn issued(context: &Context, name: String, names: Vec<String>, key_type: KeyType) -> Result<Certificate, Status> {
+    let (authority, data_key) = (authority(context)?, context.data_key.clone());
+    let now = OffsetDateTime::now_utc();
+    let made = run_blocking(move || issue_certificate(&authority, &data_key, &name, &names, key_type, now)).await;
+    made.map_err(|error| internal("the certificate cannot be made", error))
+}
+
 /// The names for a certificate: the wanted ones with those of the cluster, as `cluster init` does. Without wanted ones
 /// those that it has now, and the virtual addresses.
 fn names_to_issue(state: &ClusterState, name: &str, wanted: &[String]) -> Result<Vec<String>, PkiError> {
-    let fronts = state.settings.virtual_addresses.iter().map(ToString::to_string);
+    let fronts = state.settings.virtual_ips().into_iter().map(|address| address.to_string());
     match state.certificates.get(name).map(|found| &found.value.names) {
         Some(names) if wanted.is_empty() && !names.is_empty() => {
             Ok(names.iter().cloned().chain(fronts.filter(|address| !names.contains(address))).collect())

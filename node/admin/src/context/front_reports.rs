@@ -1,4 +1,4 @@
-//! What the fronts have last reported to this node.
+//! What the fronts have last reported to this node, and what it asks them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,6 +11,11 @@ use tokio::time::Instant;
 /// Age at which a report is ignored. Fronts report a change within half a second, and otherwise every 1.5 s.
 const REPORT_VALID: Duration = Duration::from_secs(5);
 
+/// How long machines may take to answer a question.
+pub(crate) const QUESTION_VALID: Duration = Duration::from_secs(10);
+/// The oldest questions give way to further ones.
+const QUESTIONS_MAX: usize = 32;
+
 /// More fronts than a cluster has; further reports are ignored.
 const FRONTS_MAX: usize = 256;
 
@@ -21,11 +26,17 @@ pub struct FrontReports {
     /// Fronts that connect from an address that the cluster does not accept, with the reason.
     shut_out: Arc<Mutex<BTreeMap<String, String>>>,
     listens_since: Instant,
+    questions: Arc<Mutex<Vec<(v1::AddressQuestion, Instant)>>>,
 }
 
 impl Default for FrontReports {
     fn default() -> Self {
-        Self { said: Arc::default(), shut_out: Arc::default(), listens_since: Instant::now() }
+        Self {
+            said: Arc::default(),
+            shut_out: Arc::default(),
+            listens_since: Instant::now(),
+            questions: Arc::default(),
+        }
     }
 }
 
@@ -45,6 +56,24 @@ impl FrontReports {
         if reports.len() < FRONTS_MAX || reports.contains_key(front) {
             reports.insert(front.to_owned(), Report { said, at: Instant::now(), at_ms: now_ms() });
         }
+    }
+
+    /// Asks all machines about an address. Returns the id that their findings will have.
+    pub(crate) fn ask(&self, address: String) -> u64 {
+        // Within the integers that JSON keeps exact, and never 0.
+        let id = u64::from_le_bytes(posthouse_core::pki::random()) >> 12 | 1;
+        let mut questions = self.questions.lock().unwrap_or_else(PoisonError::into_inner);
+        if questions.len() >= QUESTIONS_MAX {
+            questions.remove(0);
+        }
+        questions.push((v1::AddressQuestion { id, address }, Instant::now()));
+        id
+    }
+
+    pub(crate) fn questions(&self) -> Vec<v1::AddressQuestion> {
+        let mut questions = self.questions.lock().unwrap_or_else(PoisonError::into_inner);
+        questions.retain(|(_, at)| at.elapsed() < QUESTION_VALID);
+        questions.iter().map(|(question, _)| question.clone()).collect()
     }
 
     /// Tells the other members when each front last reported here.

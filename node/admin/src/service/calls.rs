@@ -16,7 +16,7 @@ use super::audited;
 use crate::cluster::{administrators, authority, drain, fronts, join_tokens, members, upgrade};
 use crate::config::{
     address_maps, address_names, allowlist, changes, connector, credential, directory, dkim, domain, history, route,
-    settings, tls,
+    settings, tls, virtual_ips,
 };
 use crate::console::links;
 use crate::context::Context;
@@ -98,7 +98,11 @@ calls! { |context, actor, head, request|
     },
 
     // Fronts.
-    ListFronts: View => Ok(v1::ListFrontsReply { fronts: fronts::list(&context.view(), &context.fronts) }),
+    ListFronts: View => {
+        let view = context.view();
+        Ok(v1::ListFrontsReply { fronts: fronts::list(&view, &context.fronts), served: fronts::served(&view) })
+    },
+    ChangeVirtualIps: Administer => virtual_ips::change(context, actor, request).await,
     SetFrontState: Task::Drain => fronts::set_state(context, actor, request).await,
     RotateFrontKey: Administer => fronts::rotate_key(context, actor, request).await,
     RemoveFront: Administer => fronts::remove(context, actor, request).await,

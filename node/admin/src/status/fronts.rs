@@ -74,9 +74,12 @@ fn judge(fronts: &[Front<'_>], addresses: &[v1::VirtualAddress]) -> Vec<Warning>
         let reporting = fronts.iter().filter(|front| front.contact != Contact::Silent);
         let reporting: Vec<&str> = reporting.map(|front| front.name).collect();
         let is_out_of_sight = !missed.is_empty() && with(Contact::StandsBy).next().is_some();
-        for v1::VirtualAddress { address, .. } in addresses.iter().filter(|held| held.fronts.is_empty()) {
+        let has_followers = addresses.iter().any(|other| !other.served_by.is_empty());
+        for v1::VirtualAddress { address, served_by, .. } in addresses.iter().filter(|held| held.fronts.is_empty()) {
             found.push(if is_out_of_sight {
                 out_of_sight(address, &missed)
+            } else if has_followers && served_by.is_empty() {
+                not_served(address)
             } else {
                 not_held(address, &reporting, &missed)
             });
@@ -103,6 +106,14 @@ fn out_of_sight(address: &str, silent: &[&str]) -> Warning {
     mail_risk(WarningKind::Uncounted, format!("it is not known whether a front serves {address}"), cause)
         .about("address", address)
         .remedy(format!("on {}", list(silent)), front_status())
+}
+
+/// The setting `virtual_addresses` names it, or no machine has a card in its network.
+fn not_served(address: &str) -> Warning {
+    mail_risk(WarningKind::NoFront, format!("no front has {address}"), "no machine's keepalived is set up for it")
+        .about("address", address)
+        .remedy("to take it", command!("posthousectl vip add", address))
+        .remedy("if devices do not need it", command!("posthousectl vip remove", address))
 }
 
 /// Only on a front that runs can keepalived be the cause.
@@ -145,7 +156,7 @@ mod tests {
         };
         let fronts: Vec<Front<'_>> =
             letters.chars().zip(["f1", "f2", "f3", "f4", "f5", "f6", "f7"]).map(front).collect();
-        let address = v1::VirtualAddress { address: "10.0.0.25".to_owned(), fronts: Vec::new() };
+        let address = v1::VirtualAddress { address: "10.0.0.25".to_owned(), ..Default::default() };
         judge(&fronts, &Vec::from_iter(has_address.then_some(address)))
     }
 

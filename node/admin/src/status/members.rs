@@ -146,7 +146,6 @@ pub(crate) async fn survey(
     warnings.extend(view.state.own_addresses_that_relay(now_ms()));
     let fronts = fronts::list(view, &context.fronts);
     let virtual_addresses = fronts::virtual_addresses(view, &fronts);
-    warnings.extend(fronts::address_warnings(&virtual_addresses));
     let voters = raft.voters.len();
     let quorum = voters / 2 + 1;
     let alive = out.iter().filter(|member| member.voter && member.reachable).count();

@@ -50,15 +50,17 @@ const CALLS: [(Role, &str); 4] = [
         DeleteDomain PutRoute DeleteRoute AddDkimKey FinishDkimRotation DeleteDkimKey PutCredential \
         CreateCredentials DeleteCredential PutAddressRules PutAlert DeleteAlert PutDirectory DeleteDirectory \
         AllowAgain ImportCertificate IssueCertificate DeleteCertificate PutClientAuthorities RotateFrontKey \
-        RemoveFront SetSettings Rollback AcceptLoss ListActions"),
+        RemoveFront ChangeVirtualIps SetSettings Rollback AcceptLoss ListActions"),
 ];
 
 /// Forms that need HTTPS, files or other servers. The system test `each_role_has_its_rights` sends them with each role.
-const IN_SYSTEM_TEST: [(&str, Role); 9] = [
+const IN_SYSTEM_TEST: [(&str, Role); 11] = [
     ("/setup/basics", Admin),
     ("/backup/download", Admin),
     ("/setup/test-message", Operator),
     ("/change/add-machine", Admin),
+    ("/change/add-virtual-ip", Admin),
+    ("/change/remove-virtual-ip", Admin),
     ("/change/import", Admin),
     ("/change/import-certificate", Admin),
     ("/change/delete-certificate", Admin),

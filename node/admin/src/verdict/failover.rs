@@ -75,7 +75,7 @@ pub(super) fn warnings(status: &v1::ClusterStatusReply) -> Vec<Warning> {
     lacking.filter_map(warning).collect()
 }
 
-/// The obstacle if no front on another machine can take the virtual IP, although some should.
+/// The obstacle if no front on another machine can take the devices, although some should.
 fn last_front(status: &v1::ClusterStatusReply, member: &v1::Member, addresses: &[IpAddr]) -> Option<Warning> {
     let is_here = |front: &v1::Front| {
         let mut sources = front.source_addresses.iter().filter_map(|source| source.parse::<IpAddr>().ok());
@@ -90,19 +90,35 @@ fn last_front(status: &v1::ClusterStatusReply, member: &v1::Member, addresses: &
 
     let explained = others.iter().filter_map(|(front, standby)| explain(&front.name, *standby));
     let (causes, remedies): (Vec<String>, Vec<Remedy>) = explained.unzip();
-    let summary = format!("{} is the last front that can have the virtual IP", last.name);
+    let what = if has_keepalived(status) { "can have the virtual IP" } else { "serves devices" };
+    let summary = format!("{} is the last front that {what}", last.name);
     let obstacle = Warning::new(WarningKind::NoFront, summary).because(causes.join("; ")).about("front", &last.name);
     Some(Warning { remedies, ..obstacle })
 }
 
-/// The fronts that should be able to take the virtual IP. None if something else than keepalived moves it.
-fn standbys(status: &v1::ClusterStatusReply) -> Vec<(&v1::Front, Standby)> {
+fn has_keepalived(status: &v1::ClusterStatusReply) -> bool {
     let mut reports = status.fronts.iter().filter_map(|front| front.report.as_ref());
-    if status.virtual_addresses.is_empty() || !reports.any(|report| report.has_keepalived() || report.follows_peers) {
-        return Vec::new();
-    }
-    let all = status.fronts.iter().map(|front| (front, standby(front)));
+    !status.virtual_addresses.is_empty() && reports.any(|report| report.has_keepalived() || report.follows_peers)
+}
+
+/// The fronts that should be able to take the devices: with the virtual IP, or else from a load balancer.
+fn standbys(status: &v1::ClusterStatusReply) -> Vec<(&v1::Front, Standby)> {
+    let judge = if has_keepalived(status) { standby } else { behind_balancer };
+    let all = status.fronts.iter().map(|front| (front, judge(front)));
     all.filter(|(_, standby)| *standby != Standby::Apart).collect()
+}
+
+fn behind_balancer(front: &v1::Front) -> Standby {
+    match &front.report {
+        None => Standby::Silent,
+        Some(report) if report.draining => Standby::Drained,
+        Some(report) if lacks_nodes(report) => Standby::LacksNodes,
+        Some(_) => Standby::Able,
+    }
+}
+
+fn lacks_nodes(report: &v1::FrontReport) -> bool {
+    !report.ready && report.backends.iter().all(|backend| !backend.up)
 }
 
 fn standby(front: &v1::Front) -> Standby {
@@ -113,7 +129,7 @@ fn standby(front: &v1::Front) -> Standby {
         Some(false) if report.has_no_virtual_ip || !report.is_for_virtual_ip && !report.follows_peers => Standby::Apart,
         _ if report.draining => Standby::Drained,
         Some(false) => Standby::LacksKeepalived,
-        Some(true) if !report.ready && report.backends.iter().all(|backend| !backend.up) => Standby::LacksNodes,
+        Some(true) if lacks_nodes(report) => Standby::LacksNodes,
         Some(true) => Standby::Able,
     }
 }
@@ -185,10 +201,10 @@ mod tests {
 
     #[test]
     fn only_the_last_front_of_several_is_an_obstacle() {
-        for letters in ["k", "kk", "klk", "klo", "ka", "lll", "ol"] {
+        for letters in ["k", "kk", "klk", "klo", "ka", "lll", "ol", "nns"] {
             assert!(!hangs_on_one_machine(&status(letters)), "{letters}");
         }
-        for letters in ["kll", "ks", "kd", "kal"] {
+        for letters in ["kll", "ks", "kd", "kal", "nss"] {
             let status = status(letters);
             let obstacle = |address: [u8; 4]| last_front(&status, &status.members[0], &[address.into()]).is_some();
             assert!(hangs_on_one_machine(&status) && obstacle([10, 0, 0, 1]) && !obstacle([10, 0, 0, 2]), "{letters}");

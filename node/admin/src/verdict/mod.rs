@@ -12,6 +12,7 @@ mod readiness;
 mod sites;
 #[cfg(test)]
 mod tests;
+mod virtual_ips;
 mod ways_out;
 
 use std::collections::BTreeMap;
@@ -123,6 +124,7 @@ pub(crate) async fn failing_routes(context: &Context) -> BTreeMap<String, i64> {
 /// `causes` are the risks that are known by their cause. An outcome that they explain is not told twice.
 fn judge(survey: &Survey<'_>, causes: Vec<Warning>, now_ms: i64) -> Verdict {
     let mut found = fronts::risks(survey);
+    found.extend(virtual_ips::risks(survey.status));
     found.extend(intake::risks(survey, &causes));
     found.extend(delivery::risks(survey, &causes, now_ms));
     found.splice(..0, causes);

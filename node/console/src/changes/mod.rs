@@ -24,6 +24,7 @@ mod reviewed_effects;
 mod routes;
 mod setup;
 mod steps;
+mod virtual_ips;
 
 pub(crate) use plan::Action;
 
@@ -96,6 +97,8 @@ pub(crate) const ACTIONS: &[Action] = &[
     linked!("/change/remove-directory", "Remove a directory", Directories, Administer, directories::remove),
     linked!("/change/node", "Drain or resume a node", Nodes, Drain, cluster::node),
     linked!("/change/front", "Drain or resume a front", Nodes, Drain, cluster::front),
+    asked!("/change/add-virtual-ip", "Add a virtual IP", Nodes, Administer, virtual_ips::form, virtual_ips::add),
+    linked!("/change/remove-virtual-ip", "Remove a virtual IP", Nodes, Administer, virtual_ips::remove),
     linked!("/change/add-machine", "Add or replace a machine", Nodes, Administer, cluster::add_machine),
     linked!("/change/undo", "Undo a change that the role could make", History, AllowDevice, cluster::undo),
     asked!("/change/settings", "Edit the settings", Settings, Administer, cluster::settings_form, cluster::settings),

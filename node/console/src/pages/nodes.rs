@@ -1,8 +1,9 @@
-//! Nodes, fronts and certificates, and when a drained node may be switched off.
+//! Nodes, fronts, virtual IPs and certificates, and when a drained node may be switched off.
 
 use maud::{Html, html};
 use posthouse_client::parse::grouped;
 use posthouse_client::status::{Left, copies, front_state, front_trouble, node_state, taking_over};
+use posthouse_client::virtual_ips::outside_test;
 use posthouse_client::words::Tone;
 use posthouse_policy::advice::command;
 use posthouse_policy::state::Member as StoredMember;
@@ -38,7 +39,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
         of_others.push(switch_off(visit, &status, &member.name).await);
     }
     let content = html! {
-        div.row { h1 { "Nodes and fronts" } div.row.end { (changes(visit, "", &[begin("Add a machine", "/change/add-machine", &[])])) } }
+        div.row { h1 { "Nodes and fronts" } div.row.end { (changes(visit, "", &[begin("Add a virtual IP", "/change/add-virtual-ip", &[]), begin("Add a machine", "/change/add-machine", &[])])) } }
         @if !watched.is_empty() { (region(of_watched)) }
         div.stack #nodes data-live {
             (answer(tone, &sentence(&first), &more))
@@ -46,6 +47,9 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
             @for takeover in &status.takeovers { (answer(Tone::Warning, &sentence(&taking_over(takeover)), "")) }
             (Table::new("Nodes", &["Node", "State", "Sessions", "Queue", "Copies on", "Role", "Version", "_Changes"], status.members.iter().map(|member| node(visit, member))))
             (Table { empty: "There is no front: devices connect to the nodes.", ..Table::new("Fronts", &["Front", "State", "Sessions", "Has the address", "Version", "_Changes"], status.fronts.iter().map(|one| front(visit, one))) })
+            @if !status.virtual_addresses.is_empty() {
+                (Table::new("Virtual IPs", &["Address", "Holder", "From outside", "_Changes"], status.virtual_addresses.iter().map(|one| virtual_ip(visit, one))))
+            }
             (Table::new("Certificates", &["Name", "For", "Ends"], status.certificates.iter().map(certificate)))
         }
         (Command::new("status").option("output", "wide"))
@@ -149,5 +153,12 @@ fn front(visit: &Visit, front: &Front) -> Html {
         td { (badge(tone, state)) @if let Some(trouble) = front_trouble(front) { p.muted { (text(&trouble)) } } }
         td { (grouped(report.sessions)) } td { (report.virtual_addresses.join(", ")) } td { (text(&report.version)) }
         td { div.row { (drain_or_resume(visit, "/change/front", &front.name, front.state())) } }
+    }
+}
+
+fn virtual_ip(visit: &Visit, one: &v1::VirtualAddress) -> Html {
+    html! {
+        th scope="row" { (one.address) } td { (one.fronts.join(", ")) } td { (outside_test(one)) }
+        td { div.row { (changes(visit, &one.address, &[begin("Remove", "/change/remove-virtual-ip", &[("address", &one.address)])])) } }
     }
 }

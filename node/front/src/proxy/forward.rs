@@ -19,6 +19,7 @@ use super::hello::Hello;
 use super::pump::{End, Pump, write_all};
 use super::search::{Caller, Found, NotFound, Search};
 use super::sources::{SourceLimits, Sources, TooMany};
+use crate::address_checks::AddressChecks;
 use crate::backends::pool::Pool;
 use crate::backends::rotation::BackendSession;
 use crate::config::FrontConfig;
@@ -53,6 +54,7 @@ pub(crate) struct Forwarder {
     outward: Arc<Outward>,
     max_attempts: usize,
     pub(crate) idle: Arc<Idle>,
+    pub(crate) address_checks: AddressChecks,
     hello_timeout: Duration,
     sources: Mutex<Sources>,
     places: AtomicUsize,
@@ -68,6 +70,7 @@ impl Forwarder {
             outward,
             max_attempts: config.check.max_attempts,
             idle: Idle::new(config.limits.idle_timeout),
+            address_checks: AddressChecks::default(),
             hello_timeout: config.limits.hello_timeout,
             sources: Mutex::new(Sources::new(SourceLimits {
                 connections: config.limits.max_connections_per_source,
@@ -106,6 +109,7 @@ impl Forwarder {
                     continue;
                 }
             };
+            self.address_checks.handle_client(source.ip());
             match Place::take(&self, source.ip()) {
                 Ok(place) => {
                     if !service.implicit_tls {

@@ -86,6 +86,9 @@ kinds! {
     Unconfigured = Refused "unconfigured" "";
     NoFront = Refused "no_front" "";
     NoFrontReports = Refused "no_front" "silent";
+    AddressHeldTwice = Refused "address_conflict" "";
+    AddressTaken = Refused "address_conflict" "foreign";
+    AddressClosed = Refused "no_front" "closed";
     FrontWithoutNode = Refused "no_node" "front";
     Refusing = Refused "refusing" "";
     Unfinished = Refused "refusing" "unfinished";
@@ -138,7 +141,8 @@ kinds! {
     SlowLink = Warning "node" "slow_link";
     UnfinishedOnNode = Warning "node" "unfinished";
     ShortRaftTimes = Warning "node" "short_raft_times";
-    AddressHeldTwice = Warning "front" "held_twice";
+    AddressUntested = Warning "front" "untested";
+    AddressNotServed = Warning "front" "not_served";
     Clock = Warning "clock" "";
     Upgrade = Warning "upgrade" "";
     CertificateExpires = Warning "certificate" "";

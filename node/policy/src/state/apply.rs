@@ -21,6 +21,7 @@ use super::changes::refresh_token;
 use super::changes::removed;
 use super::changes::shadow;
 use super::changes::sign_ins;
+use super::changes::virtual_ips;
 use super::changes::{address_maps, administrators};
 use super::changes::{atomic, many_connectors, narrow};
 use super::changes::{dkim, fronts, losses, missing};
@@ -198,6 +199,7 @@ impl Change {
             }
             Self::DeleteCertificate { name } => delete_certificate(state, command, name),
             Self::PutClientAuthorities { pem } => settings::put_client_authorities(state, command, revision, pem),
+            Self::ChangeVirtualIps(change) => virtual_ips::change(state, command, revision, change),
             Self::CreateJoinToken { token } => {
                 // Delete used and expired tokens here, so that the list stays short.
                 let tokens = Arc::make_mut(&mut state.join_tokens);

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 
 use super::{AuditRecord, ObjectKey, ObjectKind};
 use crate::route::QueueRule;
@@ -18,6 +19,8 @@ pub enum AuditEvent {
     DroppedCa,
     /// The authorities of client certificates were cleared or replaced.
     ClientAuthorities { is_cleared: bool },
+    /// Virtual IPs were taken up or down. With neither, the cluster has only taken over the list of its machines.
+    VirtualIps { added: Vec<IpAddr>, removed: Vec<IpAddr> },
     /// A change of one object.
     Object { verb: AuditVerb, kind: ObjectKind, name: String },
     /// Changes of several connectors in one revision.
@@ -66,6 +69,10 @@ impl AuditEvent {
             [Self::DroppedCa].into_iter().chain([true, false].map(|is_cleared| Self::ClientAuthorities { is_cleared }));
         if let Some(event) = fixed.find(|event| event.to_string() == text) {
             return Some(event);
+        }
+        if let Some(rest) = text.strip_prefix("changed the virtual IPs") {
+            let signed = |sign| rest.split(' ').filter_map(|word| word.strip_prefix(sign)?.parse().ok()).collect();
+            return Some(Self::VirtualIps { added: signed('+'), removed: signed('-') });
         }
         if let Some(rest) = text.strip_prefix("created cluster ") {
             let (cluster, node) = rest.rsplit_once(" on ")?;
@@ -117,7 +124,10 @@ impl AuditEvent {
     /// Whether the change touches objects of the history, and its essence is not in them. Undoing a rotation of the CA
     /// would only put secrets back under the old data key.
     pub(super) fn is_final(&self) -> bool {
-        matches!(self, Self::CreatedCluster { .. } | Self::DroppedCa | Self::ClientAuthorities { .. })
+        matches!(
+            self,
+            Self::CreatedCluster { .. } | Self::DroppedCa | Self::ClientAuthorities { .. } | Self::VirtualIps { .. }
+        )
     }
 
     /// Whether settings of an existing object were set.
@@ -139,6 +149,11 @@ impl fmt::Display for AuditEvent {
             Self::DroppedCa => f.write_str("dropped the old CA, and sealed all secrets with a new data key"),
             Self::ClientAuthorities { is_cleared } => {
                 write!(f, "{} the authorities of client certificates", if *is_cleared { "cleared" } else { "replaced" })
+            }
+            Self::VirtualIps { added, removed } => {
+                f.write_str("changed the virtual IPs")?;
+                added.iter().try_for_each(|address| write!(f, " +{address}"))?;
+                removed.iter().try_for_each(|address| write!(f, " -{address}"))
             }
             Self::Object { verb, kind, name } => write!(f, "{} {} {name}", verb.words(), noun(*kind)),
             Self::Connectors { counts, first } => {

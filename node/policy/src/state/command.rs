@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::MachineKind;
+use super::VirtualIpChange;
 use super::changes::authority::NewAuthority;
 use super::changes::dkim::DkimDomain;
 use super::changes::losses::Disk;
@@ -220,6 +221,8 @@ pub enum Change {
         /// PEM; empty: none.
         pem: String,
     },
+    /// Takes virtual IPs up and down.
+    ChangeVirtualIps(VirtualIpChange),
     CreateJoinToken {
         /// The token, its secret hashed.
         token: JoinToken,

@@ -73,6 +73,8 @@ pub enum Feature {
     SearchPhrases,
     /// The removal or replacement of a machine ends its context in the same change.
     MachineContexts,
+    /// The cluster has the list of virtual IPs that its machines serve.
+    ServedAddresses,
 }
 
 impl Feature {
@@ -98,7 +100,7 @@ impl Feature {
             | Self::WithdrawnRoles
             | Self::NotedDisabling => 4,
             Self::Lineages | Self::LossSearch | Self::KeptLabels | Self::SearchRecords => 5,
-            Self::Withdrawals | Self::SearchPhrases | Self::MachineContexts => 6,
+            Self::Withdrawals | Self::SearchPhrases | Self::MachineContexts | Self::ServedAddresses => 6,
         }
     }
 
@@ -126,7 +128,7 @@ const FEATURES: [(u32, &str); 5] = [
     ),
     (
         6,
-        "access ends with its owner in one change; connectors can be set to reject bare line feeds, and to a timeout of exactly 10m",
+        "virtual IPs are added and removed by one command; access ends with its owner in one change; connectors can be set to reject bare line feeds, and to a timeout of exactly 10m",
     ),
 ];
 
@@ -254,6 +256,7 @@ impl Change {
             Self::SettleLosses { missing, .. } if missing.is_empty() => 4,
             Self::SettleLosses { .. } | Self::NoteLostData { .. } | Self::NoteMissing { .. } => 5,
             Self::SetFence { .. } => 4,
+            Self::ChangeVirtualIps(_) => Feature::ServedAddresses.level(),
         }
     }
 }

@@ -49,6 +49,7 @@ pub use changes::reach::Reach;
 pub use changes::refresh_token::RefreshToken;
 pub use changes::shadow::{FIRST_EPOCH, ShadowAssignment, Takeover, TakeoverReason};
 pub use changes::sign_ins::{NewSignIn, SignIn, SignInKind};
+pub use changes::virtual_ips::{InvalidVirtualIp, VIRTUAL_IPS_MAX, VirtualIp, VirtualIpChange};
 pub use changes::withdrawal::{Extent, Fates, Withdrawal};
 pub use command::{
     COMMAND_VERSION, Change, Command, CommandDecodeError, KeyHolder, NewCluster, Outcome, Refusal, RefusalKind,

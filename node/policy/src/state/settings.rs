@@ -20,7 +20,7 @@ use crate::route::HttpProxy;
 use crate::setting::Group::{Addresses, Administrators, Availability, BackPressure, General, Security};
 use crate::setting::Kind::{self, Address, List, Number, Switch, Text};
 use crate::setting::{Field, Record, Word, parsed, row, settings};
-use crate::state::{Feature, SealedSecret};
+use crate::state::{Feature, SealedSecret, VIRTUAL_IPS_MAX, VirtualIp};
 
 /// Enough for the printers of a site in several /24 networks. A /16 is more often a mistake than intended.
 pub const RELAY_ADDRESSES_MAX_DEFAULT: u64 = 4096;
@@ -43,9 +43,10 @@ settings! {
         /// address ranges that DHCP assigns, separated by commas; allowlist lint warns of relaying entries in them
         dhcp_ranges: Vec<RemoteIpRange> = Vec::new(), sparse
             => row(2, List, Security).bounds(0, 100).advice("use larger networks");
-        // Limited because each front checks all of them twice a second.
-        /// virtual addresses (VIP) that devices connect to and fronts hold in turn, separated by commas
-        virtual_addresses: Vec<IpAddr> = Vec::new(), sparse => row(3, List, General).bounds(0, 16);
+        /// virtual IPs that status and the open-relay guard watch, separated by commas; only vip add and vip remove move one
+        virtual_addresses: Vec<IpAddr> = Vec::new(), sparse => row(3, List, General).bounds(0, VIRTUAL_IPS_MAX as u64);
+        /// The virtual IPs that the machines serve. `None` until its first change: each machine keeps its own list.
+        served_addresses: Option<Vec<VirtualIp>> = None, sparse;
         /// addresses that get a copy of each non-delivery report, also for messages from <>, separated by commas
         dsn_copy_to: Vec<Mailbox> = Vec::new(), sparse
             => row(4, List, Addresses).bounds(0, 10).advice("use a mailing list");
@@ -250,9 +251,13 @@ impl Settings {
     }
 
     /// The settings after a rollback to `then`. The certificate authorities stay, because restoring old ones would undo
-    /// a revocation.
+    /// a revocation. So do the virtual IPs that the machines serve: another machine may have such an address by now.
     pub(super) fn rolled_back_to(&self, then: Self, revision: u64) -> Self {
-        let settings = Self { revision: self.revision, client_ca_pem: self.client_ca_pem.clone(), ..then };
+        let mut settings = Self { revision: self.revision, client_ca_pem: self.client_ca_pem.clone(), ..then };
+        if self.served_addresses.is_some() {
+            settings.served_addresses.clone_from(&self.served_addresses);
+            settings.virtual_addresses.clone_from(&self.virtual_addresses);
+        }
         if settings == *self { settings } else { Self { revision, ..settings } }
     }
 }
@@ -310,8 +315,7 @@ pub(super) fn set(
     if settings == *state.settings {
         return Ok(Done::default());
     }
-    let warnings =
-        pass_virtual_addresses(state, command, &state.settings.virtual_addresses, &settings.virtual_addresses)?;
+    let warnings = pass_virtual_addresses(state, command, &state.settings.virtual_ips(), &settings.virtual_addresses)?;
     settings.revision = revision;
     state.settings = Arc::new(settings);
     Ok(Done { warnings, ..one(ObjectKey::Settings, format!("set {}", words.join(", "))) })
@@ -334,7 +338,7 @@ pub(super) fn put_client_authorities(
     Ok(one(ObjectKey::Settings, AuditEvent::ClientAuthorities { is_cleared: pem.is_empty() }.to_string()))
 }
 
-fn check_revision(state: &ClusterState, command: &Command) -> Result<(), Refusal> {
+pub(super) fn check_revision(state: &ClusterState, command: &Command) -> Result<(), Refusal> {
     let actual = state.settings.revision;
     match command.if_revision {
         Some(wanted) if wanted != actual => Err(revision_moved("settings", "cluster", wanted, Some(actual))),

@@ -1,32 +1,38 @@
 //! Sets keepalived up. A keepalived that receives no advertisement takes the virtual IP, so its file is written only when
-//! the running fronts list this machine, and an advertisement of the holder has arrived.
+//! the running fronts list this machine, and an advertisement of the holder has arrived. From then on, `follower` keeps the
+//! file like the cluster's list.
 
+pub(super) mod choice;
+pub(super) mod cluster_list;
+pub(super) mod follower;
+pub(super) mod keepalived;
+mod neighbours;
+pub(super) mod placement;
 mod vrrp;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
-use ipnet::IpNet;
-use posthouse_client::keepalived::{Keepalived, configuration, drop_in};
-use posthouse_policy::advice::command;
+use posthouse_client::keepalived::Group;
+use posthouse_policy::state::VirtualIp;
 use posthouse_proto::v1;
 use posthouse_runtime::shutdown::run_blocking;
 use tokio::time::Instant;
 
+use self::cluster_list::Wish;
+use self::placement::Surroundings;
+use self::vrrp::Advertisement;
 use super::args::SetupArgs;
-use super::checks::{self, firewall_rules, listed};
+use super::checks::{self, listed};
 use super::error::{Obstacle, Result};
-use super::files::{self, Author, FRONT_FILE, KEEPALIVED_DROP_IN, KEEPALIVED_FILE, PEER_LIST};
+use super::files::{self, Author, KEEPALIVED_FILE, PEER_LIST};
 use super::local::Process;
-use super::machine::{CONSOLE_PORT, Machine, VirtualIps, front_config};
-use super::peers;
+use super::machine::Machine;
 use super::plan::Plan;
-use super::system::{self, FRONT_UNIT, KEEPALIVED_UNIT, wait_for};
+use super::system::{self, KEEPALIVED_UNIT, wait_for};
 use super::terminal::Report;
-use crate::start_check::try_bind;
-use vrrp::Group;
+use super::{firewall, peers};
 
-const WRITER: &str = "posthouse setup";
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 /// A front that runs reports to a new node within this time.
 const REPORT_WAIT: Duration = Duration::from_secs(8);
@@ -37,89 +43,110 @@ const ELECTION_WAIT: Duration = Duration::from_secs(3);
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn set_up(plan: &mut Plan, args: &SetupArgs, node: &mut Process, report: &Report) -> Result<()> {
-    // The virtual IPs may have been changed on another machine, and only a flag changes them back.
-    let of_cluster = node.virtual_addresses().await?;
-    if args.vip.is_empty() && !of_cluster.is_empty() && plan.machine.vips().iter().any(|vip| !of_cluster.contains(vip))
-    {
-        plan.machine.virtual_ips = None;
-    }
     if plan.machine.virtual_ips.is_none() {
         plan.choose_virtual_ips(args, None).await?;
-        checks::programs(!plan.machine.vips().is_empty())?;
+        checks::programs(!plan.machine.has_no_virtual_ip())?;
         plan.machine.save()?;
     }
     let machine = &plan.machine;
-    let Some(vips) = machine.virtual_ips.as_ref().filter(|vips| !vips.networks.is_empty()) else { return Ok(()) };
-    let before = Group::of_file(&files::read(KEEPALIVED_FILE)?.unwrap_or_default());
+    if machine.has_no_virtual_ip() {
+        return Ok(());
+    }
+    let surroundings = Surroundings::read(machine.address, machine.interface(), Vec::new()).await?;
+    let present = keepalived::present()?;
     let was_active = system::is_active(KEEPALIVED_UNIT).await;
 
-    let (fronts, received) = find_holder(machine, vips, node, was_active, report).await?;
-    let known_id = received.as_ref().or(before.as_ref()).map(|group| group.id);
-    let id = args.virtual_router_id.or(known_id).unwrap_or_else(|| vrrp::default_id(machine.public_address()));
-    let wanted = Group { id, addresses: machine.vips().into_iter().collect() };
-    // A holder receives nothing, and the other fronts have what its own file has.
-    let has_company = fronts.len() > 1;
-    let of_others = if received.is_none() && was_active && has_company { before.as_ref() } else { received.as_ref() };
-    must_agree(&wanted, of_others, machine.address, args.yes)?;
-    if matches!(files::author(KEEPALIVED_FILE)?, Author::Edited | Author::Other)
-        && before.as_ref().is_none_or(|before| before.id != id)
-    {
-        let fix = format!("set virtual_router_id {id} in it");
-        return Err(Obstacle::new(
-            format!("{KEEPALIVED_FILE} has another VRRP id"),
-            "setup keeps a file that was edited",
-            fix,
-        )
-        .into());
+    let (fronts, received) = find_holder(machine, &surroundings, node, was_active, report).await?;
+    let running = match &received {
+        Some(advertisement) => advertised(advertisement, machine, &surroundings, &present),
+        None => surroundings.served(&present),
+    };
+    let is_live = was_active || received.is_some();
+    let wish = Wish { machine, args, surroundings: &surroundings, running, is_live, dropped: &plan.dropped };
+    let (mut groups, misfits) = surroundings.groups(&wish.bring_in(node, report).await?);
+    for (address, misfit) in misfits {
+        report.warn(format!("this machine cannot take {address}: {misfit}"));
     }
 
-    tell_cluster(machine, &dropped(machine)?, node, report).await?;
-    listen_on_all_versions(machine).await?;
-    let has_written = write_files(machine, vips, id, report)?;
-    // Also without a change: an interrupted run may have written the files.
-    system::output(&command!("systemctl daemon-reload"))
-        .await
-        .map_err(|cause| Obstacle::new("systemd does not reload", cause, "sudo journalctl -e"))?;
+    let author = files::author(KEEPALIVED_FILE)?;
+    if matches!(author, Author::Edited | Author::Other) {
+        must_agree(&present, &groups, machine.address)?;
+        groups = present;
+    }
+    let is_followed = author == Author::Setup && node.served().await?.is_some();
+    let has_written = write_files(machine, &surroundings, &groups, is_followed, report).await?;
     if was_active {
         system::systemctl("reload", KEEPALIVED_UNIT).await?;
     }
     system::start(KEEPALIVED_UNIT, report).await?;
-    if has_company && (has_written || !was_active) {
+    record(&mut plan.machine, args, &groups)?;
+
+    if fronts.len() > 1 && (has_written || !was_active) {
         tokio::time::sleep(ELECTION_WAIT).await;
     }
-    for vip in machine.vips() {
-        verify_holder(machine, vip, node, report).await?;
+    for vip in plan.machine.vips() {
+        verify_holder(&plan.machine, vip, node, report).await?;
     }
     Ok(())
 }
 
-/// The virtual IPs in setup's own file that this run takes away from the machine.
-pub(super) fn dropped(machine: &Machine) -> Result<Vec<IpAddr>> {
-    let vips = machine.vips();
-    if vips.is_empty() || !machine.is_member || files::author(KEEPALIVED_FILE)? != Author::Setup {
-        return Ok(Vec::new());
+fn record(machine: &mut Machine, args: &SetupArgs, groups: &[Group]) -> Result<()> {
+    if let Some(vips) = &mut machine.virtual_ips {
+        vips.networks = choice::networks(groups.iter().flat_map(|group| &group.addresses));
     }
-    let before = Group::of_file(&files::read(KEEPALIVED_FILE)?.unwrap_or_default());
-    Ok(before.into_iter().flat_map(|group| group.addresses).filter(|old| !vips.contains(old)).collect())
+    if !args.vip.is_empty() {
+        machine.named_virtual_ips = Some(args.vip.iter().map(|vip| vip.address).collect());
+    }
+    machine.save()
+}
+
+/// The addresses that the plan has chosen. Only an address outside the machine's networks keeps its prefix length.
+fn of_record(machine: &Machine, surroundings: &Surroundings, router_id: u8) -> Vec<VirtualIp> {
+    let networks = machine.virtual_ips.iter().flat_map(|vips| &vips.networks);
+    let vips = networks.map(|network| {
+        let plain = VirtualIp { address: network.addr(), prefix_length: None, router_id };
+        VirtualIp { prefix_length: surroundings.place(&plain).is_err().then(|| network.prefix_len()), ..plain }
+    });
+    vips.collect()
+}
+
+/// The holder's group. Its advertisement lacks the prefix lengths, and the addresses of the other IP version.
+fn advertised(
+    advertisement: &Advertisement,
+    machine: &Machine,
+    surroundings: &Surroundings,
+    present: &[Group],
+) -> Vec<VirtualIp> {
+    let router_id = advertisement.id;
+    let mut known = surroundings.served(present);
+    if known.is_empty() {
+        known = of_record(machine, surroundings, router_id);
+    }
+    let same_version = advertisement.addresses.iter().map(|address| {
+        let prefix_length = known.iter().find(|vip| vip.address == *address).and_then(|vip| vip.prefix_length);
+        VirtualIp { address: *address, prefix_length, router_id }
+    });
+    let other_version = known.iter().filter(|vip| vip.address.is_ipv4() != machine.address.is_ipv4());
+    same_version.chain(other_version.map(|vip| VirtualIp { router_id, ..*vip })).collect()
 }
 
 /// Returns all fronts, and what the holder among them advertises. A busy front reports late, and the address may be moving, so
 /// the machine that answers for it counts as foreign only if no front claims the address in time.
 async fn find_holder(
     machine: &Machine,
-    vips: &VirtualIps,
+    surroundings: &Surroundings,
     node: &mut Process,
     was_active: bool,
     report: &Report,
-) -> Result<(Vec<v1::Front>, Option<Group>)> {
+) -> Result<(Vec<v1::Front>, Option<Advertisement>)> {
     let began = Instant::now();
     loop {
         let fronts = wait_until_listed(machine, node, was_active).await?;
-        let received = receive_from_holder(machine, vips, &fronts, report).await?;
+        let received = receive_from_holder(machine, &surroundings.own.interface, &fronts, report).await?;
         if received.is_some() || was_active || machine.is_founding {
             return Ok((fronts, received));
         }
-        match must_be_free(vips).await {
+        match must_be_free(machine, surroundings, &fronts).await {
             Ok(()) => return Ok((fronts, None)),
             Err(_) if fronts.len() > 1 && began.elapsed() < HOLDER_TIMEOUT => tokio::time::sleep(ELECTION_WAIT).await,
             Err(error) => return Err(error),
@@ -127,71 +154,37 @@ async fn find_holder(
     }
 }
 
-/// No front of this cluster holds the virtual IPs. A restored cluster has the addresses of its original, which may run.
-async fn must_be_free(vips: &VirtualIps) -> Result<()> {
-    for vip in vips.networks.iter().map(IpNet::addr) {
-        if let Some(mac) = checks::neighbour(vip, &vips.interface).await {
-            let cause = format!(
-                "the machine with the MAC address {mac} answers for it, and is no running front of this cluster"
+/// For the virtual IPs that no front of this cluster holds. A restored cluster has the addresses of its original, which may run.
+async fn must_be_free(machine: &Machine, surroundings: &Surroundings, fronts: &[v1::Front]) -> Result<()> {
+    let mut vips = of_record(machine, surroundings, 0);
+    vips.retain(|vip| holders(fronts, vip.address).is_empty());
+    for held in vips.iter().filter_map(|vip| surroundings.place(vip).ok()) {
+        choice::must_be_free(&held, "it is no running front of this cluster: switch it off, or add --no-vip").await?;
+    }
+    Ok(())
+}
+
+/// For a file that was edited. keepalived ignores an advertisement with another id, and up to version 2.2 also with other
+/// addresses. It then takes the shared addresses too.
+fn must_agree(present: &[Group], of_cluster: &[Group], own: IpAddr) -> Result<()> {
+    for wanted in of_cluster {
+        let addresses = wanted.advertised_from(own);
+        let meets = |group: &&Group| group.id == wanted.id || !group.advertised_from(own).is_disjoint(&addresses);
+        if present.iter().filter(meets).any(|group| group.id != wanted.id || group.advertised_from(own) != addresses) {
+            let what = format!("{KEEPALIVED_FILE} has another VRRP id or other addresses than the cluster");
+            let fix = format!(
+                "give it an instance with virtual_router_id {} for {}; or, if nothing needs the file:\n{}",
+                wanted.id,
+                listed(&Vec::from_iter(addresses)),
+                checks::set_aside(KEEPALIVED_FILE)
             );
             return Err(Obstacle::new(
-                format!("the virtual IP {vip} is in use"),
-                cause,
-                "switch that machine off; or add --no-vip",
+                what,
+                "setup keeps a file that was edited, and two machines would hold an address",
+                fix,
             )
             .into());
         }
-    }
-    Ok(())
-}
-
-/// keepalived ignores an advertisement with another id or other addresses, and then takes the shared addresses too.
-fn must_agree(wanted: &Group, of_others: Option<&Group>, own: IpAddr, is_unattended: bool) -> Result<()> {
-    let wanted = wanted.advertised_from(own);
-    let Some(others) = of_others.map(|group| group.advertised_from(own)) else { return Ok(()) };
-    // A playbook gives all machines a wholly new address within seconds, and no address is held twice meanwhile.
-    if wanted == others || is_unattended && wanted.addresses.is_disjoint(&others.addresses) {
-        return Ok(());
-    }
-    let fix = format!(
-        "keep their values: {}\nTo change the values, first run sudo systemctl stop keepalived on all machines, then setup on each",
-        command!("--virtual-router-id", others.id).option("--vip", &others.addresses)
-    );
-    Err(Obstacle::new(
-        "the other fronts have another VRRP id or other addresses",
-        "two machines would hold a virtual IP at once",
-        fix,
-    )
-    .into())
-}
-
-/// Puts the virtual IPs into the cluster's settings, for `status`, the open-relay guard and the links to the console.
-async fn tell_cluster(machine: &Machine, dropped: &[IpAddr], node: &mut Process, report: &Report) -> Result<()> {
-    let known = node.virtual_addresses().await?;
-    let mut wanted: Vec<IpAddr> = known.iter().copied().filter(|known| !dropped.contains(known)).collect();
-    wanted.extend(machine.vips().into_iter().filter(|vip| !known.contains(vip)));
-    if wanted == known {
-        return Ok(());
-    }
-
-    let url_of = |address: IpAddr| format!("https://{}", SocketAddr::new(address, CONSOLE_PORT));
-    let url = node.setting("console_url").await?;
-    if !machine.is_by_hand && (url.is_empty() || dropped.iter().any(|old| url == url_of(*old))) {
-        node.set("console_url", url_of(machine.public_address())).await?;
-    }
-    node.set("virtual_addresses", wanted.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")).await?;
-    if !machine.is_founding {
-        report.changed(format!("the cluster has {}: run the same command on its other machines", listed(&wanted)));
-    }
-    Ok(())
-}
-
-/// A virtual IP of the other IP version needs further sockets of the front.
-async fn listen_on_all_versions(machine: &Machine) -> Result<()> {
-    let is_free = |socket: SocketAddr| try_bind(socket).is_ok();
-    if files::author(FRONT_FILE)? == Author::Setup && machine.front_sockets().into_iter().any(is_free) {
-        files::write_own(FRONT_FILE, &machine.front_file(&front_config()?.front.name))?;
-        system::systemctl("reload", FRONT_UNIT).await?;
     }
     Ok(())
 }
@@ -242,16 +235,16 @@ async fn wait_until_listed(machine: &Machine, node: &mut Process, was_active: bo
 /// What the other front that holds a virtual IP advertises, if there is such a front.
 async fn receive_from_holder(
     machine: &Machine,
-    vips: &VirtualIps,
+    interface: &str,
     fronts: &[v1::Front],
     report: &Report,
-) -> Result<Option<Group>> {
+) -> Result<Option<Advertisement>> {
     let is_other = |front: &&v1::Front| !front.source_addresses.contains(&machine.address.to_string());
     let mut advertised = machine.vips().into_iter().filter(|vip| vip.is_ipv4() == machine.address.is_ipv4());
     let held = advertised.find_map(|vip| Some((vip, holders(fronts, vip).into_iter().find(is_other)?)));
     let Some((vip, holder)) = held else { return Ok(None) };
 
-    let interface = vips.interface.clone();
+    let interface = interface.to_owned();
     let cause = match run_blocking(move || vrrp::receive(vip, &interface, ADVERTISEMENT_TIMEOUT)).await {
         Ok(Some(group)) => {
             report.verified(format!("VRRP from {} arrives here", holder.name));
@@ -265,30 +258,37 @@ async fn receive_from_holder(
     Err(Obstacle::new(
         "keepalived is not set up",
         cause,
-        format!("allow on each machine:\n{}", firewall_rules(machine.address)),
+        format!("allow on each machine:\n{}", firewall::rules(machine.address).await),
     )
     .into())
 }
 
-/// Returns whether a file has changed.
-fn write_files(machine: &Machine, vips: &VirtualIps, virtual_router_id: u8, report: &Report) -> Result<bool> {
-    let front = front_config()?.front;
-    let networks: Vec<String> = vips.networks.iter().map(ToString::to_string).collect();
-    let text = configuration(&Keepalived {
-        writer: WRITER,
-        front: &front.name,
-        own_address: machine.address,
-        http: front.http,
-        peers: &format!("    include {PEER_LIST}\n"),
-        vips: &networks,
-        interface: &vips.interface,
-        virtual_router_id,
-        // One file for containers and virtual machines, so that each reload is the reload that the tests make.
-        process: None,
-        script_user: "nobody",
-    });
-    let mut has_written = files::write_own(KEEPALIVED_DROP_IN, &drop_in(WRITER, &vips.interface, &networks))?;
-    has_written |= files::write_own(KEEPALIVED_FILE, &text)?;
+/// Returns whether a file has changed. `is_followed`: the service `posthouse-peers` changes the groups, in step with the other
+/// machines.
+async fn write_files(
+    machine: &Machine,
+    surroundings: &Surroundings,
+    groups: &[Group],
+    is_followed: bool,
+    report: &Report,
+) -> Result<bool> {
+    let mut has_written = keepalived::write_check_script()?;
+    if is_followed {
+        wait_for(LIST_TIMEOUT, async || {
+            if keepalived::present()? == groups {
+                return Ok(());
+            }
+            let what = format!("{KEEPALIVED_FILE} does not have the cluster's virtual IPs");
+            Err(Obstacle::new(what, "posthouse-peers has not written it", "sudo journalctl -e -u posthouse-peers")
+                .into())
+        })
+        .await?;
+    } else {
+        keepalived::listen_on(machine, &keepalived::addresses(groups)).await?;
+        has_written |= keepalived::write(&surroundings.own, groups).await?;
+    }
+    // Also without a change: an interrupted run may have written the files.
+    keepalived::reload_units().await?;
     if has_written {
         report.changed("wrote the files of keepalived");
     }
@@ -309,7 +309,7 @@ async fn verify_holder(machine: &Machine, vip: IpAddr, node: &mut Process, repor
             _ => {
                 let fix = format!(
                     "sudo systemctl stop keepalived\nThen allow on each machine:\n{}",
-                    firewall_rules(machine.address)
+                    firewall::rules(machine.address).await
                 );
                 Err(Obstacle::new(
                     format!("{} hold {vip} at once", listed(&names)),

@@ -27,8 +27,7 @@ fn machines_join_and_are_replaced_under_load() {
     refuses(site.machine("n4"), &join_line(&printed), &["used up"]);
     a_front_that_does_not_list_it(&site);
     let sent = report("one machine has grown to four", &site, load.finish(&site));
-    // It pauses once, when keepalived changes to unicast.
-    assert!(sent.failed.is_empty() && sent.holders.len() <= 3, "{:?}", sent.holders);
+    assert!(sent.failed.is_empty() && sent.holders.len() == 1, "{:?}", sent.holders);
 
     let load = site.start_load(3);
     replace_the_first_machine(&mut site);
@@ -140,16 +139,16 @@ fn the_holder_is_removed_and_returns(site: &Site) {
     n4.run("sudo posthouse setup");
 }
 
-/// As in docs/operations.md.
+/// As in docs/setup.md.
 fn a_new_address(site: &Site) {
     let n4 = site.machine("n4");
-    n4.run(Page::read("operations.md").inline("stop keepalived"));
+    n4.run(Page::read("setup.md").inline("stop keepalived"));
     n4.run(
         "sudo ip address del 10.20.0.14/24 dev ens192; sudo ip address add 10.20.0.16/24 dev ens192
          sudo ip route add default via 10.20.0.5",
     );
     refuses(n4, "sudo posthouse setup", &["n4 with a new address"]);
-    n4.run("sudo sed -i s/10.20.0.14/10.20.0.16/ /etc/posthouse/{node,front}.toml; sudo posthouse setup");
+    n4.run("sudo posthouse setup --address 10.20.0.16");
     move_to(site, "n4");
 }
 
@@ -195,16 +194,13 @@ fn a_virtual_ip_is_added_later_over_ipv6() {
     assert!(said.contains("VRRP from front-n1 arrives") && said.contains("answers at [fd00::25]:25"), "{said}");
     move_to(&site, "n2");
 
-    for (machine, flags) in
-        [(n2, "--virtual-router-id 8"), (n1, "--virtual-router-id 8"), (n2, "--vip fd00::26"), (n1, "--vip fd00::26")]
-    {
-        assert!(machine.fails(&format!("{with_vips} {flags}")).contains("--virtual-router-id 7 --vip fd00::25\n"));
-    }
+    let said = n1.run(&format!("{with_vips} --virtual-router-id 8"));
+    assert!(said.contains("--virtual-router-id is not used"), "{said}");
+    // The steps of the manual of 0.5.0.
     let change = "sudo posthouse setup --vip fd00::26 --vip 10.20.0.25";
-    assert!(n1.fails(change).contains("stop keepalived on all machines"));
     n2.run("sudo systemctl stop keepalived");
     n1.run(&format!("sudo systemctl stop keepalived; {change}"));
-    assert!(n2.run("sudo posthouse setup").contains("front-n1 holds fd00::26"));
+    assert!(n2.run("sudo posthouse setup").contains("holds fd00::26"));
     let settings = n2.run("posthousectl settings list -o json");
     assert!(settings.contains("https://[fd00::26]:8443") && !settings.contains("fd00::25"), "{settings}");
     site.relays("changed");
@@ -218,5 +214,5 @@ fn a_virtual_ip_is_added_later_over_ipv6() {
     let said = n3.fails(Page::read("backup.md").block("posthouse restore"));
     assert!(said.contains("is no running front of this cluster"), "{said}");
     n3.run("sudo posthouse setup --no-vip");
-    assert_eq!(site.holders(), ["n1"]);
+    assert_ne!(site.holder(), "n3");
 }

@@ -2,9 +2,11 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod by_hand;
+mod cutover;
 mod faults;
 mod growing;
 mod leaving;
+mod networks;
 mod ordinary_day;
 mod pages;
 mod released;

@@ -86,7 +86,8 @@ fn slips_of_the_first_machine(n1: &Machine) {
     refuses(n1, "posthouse setup", &["needs root"]);
     refuses(n1, "sudo posthouse setup", &["add --vip IP"]);
     for (vip, words) in [
-        ("10.20.0.5", "the machine with the MAC address"),
+        ("10.20.0.2", "the machine with the MAC address"),
+        ("10.20.0.5", "the address of a gateway"),
         ("10.20.0.11", "an address of this machine"),
         ("10.20.0.255", "last address"),
         ("10.21.0.25", "in another network"),
@@ -103,10 +104,6 @@ fn slips_of_the_first_machine(n1: &Machine) {
         n1.until("ss -Hltn sport = :25 | grep LISTEN");
         follow_fix(n1, &refuses(n1, FIRST, &["port 25 is in use", &format!("sudo systemctl disable {unit}\n")]));
     }
-
-    n1.run("sudo ip route add prohibit 10.20.0.26");
-    let said = n1.run("sudo posthouse setup --vip 10.20.0.26 --dry-run; sudo ip route del prohibit 10.20.0.26");
-    assert!(said.contains("not checked whether another machine has 10.20.0.26"), "{said}");
 
     let before = n1.run(STATE);
     let said = n1.run(&format!("{FIRST} --dry-run"));

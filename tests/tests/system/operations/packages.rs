@@ -212,7 +212,8 @@ fn purged_packages_leave_accepted_mail(site: &mut Site) {
     assert_eq!(left, ["/var/lib/posthouse"]);
 
     site.follow("packages.md", &[name]);
-    site.machine(name).run("sudo posthouse setup");
+    let said = site.machine(name).run(Page::read("install.md").block("--smtp-name"));
+    assert!(said.contains("the data of cluster mail are still here"), "{said}");
     site.start_mail_server();
     site.all_arrive(&promised);
 }

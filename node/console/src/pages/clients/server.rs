@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn the_name_is_the_clusters() {
-        let virtual_addresses = vec![VirtualAddress { address: "10.0.0.25".to_owned(), fronts: Vec::new() }];
+        let virtual_addresses = vec![VirtualAddress { address: "10.0.0.25".to_owned(), ..Default::default() }];
         let status = ClusterStatusReply { virtual_addresses, ..without_fronts() };
         for (own_ca, names, console, expected, warns) in [
             (true, "post.corp.example relay1.corp.example", "", Some("post.corp.example"), false),

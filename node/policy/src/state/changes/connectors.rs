@@ -423,12 +423,16 @@ pub(in crate::state) fn pass_gains(
 /// The addresses of fronts and nodes, and the virtual addresses. If one of them may relay, every client behind it can.
 /// Loopback is left out: there the whole cluster is on one machine, and every local device has that address.
 pub(in crate::state) fn own_addresses(state: &ClusterState) -> Vec<IpAddr> {
+    [machine_addresses(state), state.settings.virtual_ips()].concat()
+}
+
+/// The addresses of fronts and nodes.
+pub(super) fn machine_addresses(state: &ClusterState) -> Vec<IpAddr> {
     let fronts = state.fronts.values().flat_map(|front| front.value.source_addresses.iter().copied());
     // A front's own address may differ from the one it connects from.
     let hosts = state.fronts.values().flat_map(|front| named([&front.value.http_address]));
     let nodes = state.members.values().flat_map(|member| addresses_of(&member.value)).chain(hosts);
-    let held = state.settings.virtual_addresses.iter().copied();
-    fronts.filter(|address| !address.is_unspecified()).chain(nodes).chain(held).collect()
+    fronts.filter(|address| !address.is_unspecified()).chain(nodes).collect()
 }
 
 /// Load balancers and SMTP proxies that a node trusts to name a client's address.

@@ -22,4 +22,5 @@ pub(super) mod refresh_token;
 pub(super) mod removed;
 pub(super) mod shadow;
 pub(super) mod sign_ins;
+pub(super) mod virtual_ips;
 pub(super) mod withdrawal;

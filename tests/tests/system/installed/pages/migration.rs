@@ -21,7 +21,8 @@ pub(super) fn exchange_is_switched_off(site: &Site) {
     bring_files(n1, &controller, &TlsServer::named(site.path(), &["smtp.corp.example", "localhost"], Some(&authority)));
 
     let page = Page::read("migration.md");
-    let [list, import, directory, others, check, watch, back] = page.blocks("sh").try_into().unwrap();
+    let [list, import, directory, others, check, _cutover, watch, _rollback, back] =
+        page.blocks("sh").try_into().unwrap();
     n1.run(list);
     has(&n1.run("cat clients.csv"), &["CORP\\erp"]);
     has(&n1.fails(import), &["PH-CONN-005"]);
