@@ -25,6 +25,9 @@ pub(super) struct Machine {
     pub name: String,
     pub fqdn: String,
     pub address: IpAddr,
+    /// The addresses of other machines that were named when all machines moved.
+    #[serde(default)]
+    pub peers: Vec<IpAddr>,
     pub cluster: String,
     /// Empty until the first machine has created the cluster.
     pub cluster_id: String,
@@ -67,6 +70,7 @@ impl Machine {
             name,
             fqdn,
             address,
+            peers: Vec::new(),
             cluster: String::new(),
             cluster_id: String::new(),
             token_id: String::new(),
@@ -135,6 +139,9 @@ impl Machine {
         let Self { name, fqdn, cluster, .. } = self;
         let own = self.cluster_socket();
         let console = self.console_socket();
+        let peers: Vec<String> =
+            self.peers.iter().map(|peer| SocketAddr::new(*peer, CLUSTER_PORT).to_string()).collect();
+        let seeds = if peers.is_empty() { String::new() } else { format!("seed_addresses = {peers:?}\n") };
         let smtp = SMTP_PORTS.map(|(service, port)| {
             format!("\n[[smtp]]\nlisten = \"{}\"\nservice_port = {service}\n", SocketAddr::new(self.address, port))
         });
@@ -149,7 +156,7 @@ socket = "/run/posthouse/node.sock"
 
 [cluster]
 listen = "{own}"
-
+{seeds}
 [console]
 listen = "{console}"
 

@@ -66,7 +66,6 @@ async fn set_up(mut args: SetupArgs, report: &Report) -> Result<()> {
     if plan.former_address.is_some() {
         new_address::rewrite_files(&plan.machine, report).await?;
     }
-    new_address::add_peers(&args.peer)?;
     let mut node = steps::start_node(&mut plan, &args, report).await?;
     if matches!(args.join, Some(Some(_))) {
         join_token::revoke_logged(&plan.machine.token_id, &mut node, report).await?;

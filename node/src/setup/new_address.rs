@@ -1,6 +1,5 @@
 //! Gives a member another address, by writing its node and front files again.
 
-use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use posthouse_policy::advice::command;
@@ -9,16 +8,17 @@ use posthouse_runtime::hosts;
 use super::args::SetupArgs;
 use super::checks::{self, listed};
 use super::error::{Obstacle, Result};
-use super::files::{self, Author, FRONT_FILE, NODE_FILE, NODE_LIST, PEER_LIST, is_keepalived_ours};
-use super::machine::{CLUSTER_PORT, Machine, front_config};
+use super::files::{self, Author, FRONT_FILE, NODE_FILE, PEER_LIST, is_keepalived_ours};
+use super::machine::{Machine, front_config};
 use super::system::{self, FRONT_UNIT, KEEPALIVED_UNIT, NODE_UNIT, PEERS_UNIT};
 use super::terminal::Report;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
 
-/// Whether the flags move this member away from the address in its files.
+/// Whether the flags name other addresses than the files of this member have.
 pub(super) fn is_wanted(machine: &Machine, args: &SetupArgs) -> bool {
-    machine.is_member && args.address.is_some_and(|new| new != machine.address)
+    let has_new_peers = !args.peer.is_empty() && args.peer != machine.peers;
+    machine.is_member && (has_new_peers || args.address.is_some_and(|new| new != machine.address))
 }
 
 /// Refuses edited files, and a copy of a machine that still runs.
@@ -30,7 +30,7 @@ pub(super) async fn must_be_possible(machine: &Machine) -> Result<()> {
     }
     if !edited.is_empty() {
         let fix = format!(
-            "stop keepalived, posthouse-front and posthouse-node, replace {} in {NODE_FILE} and {FRONT_FILE},\nand repeat the command",
+            "stop keepalived, posthouse-front and posthouse-node, replace {} in {NODE_FILE} and {FRONT_FILE},\nand repeat the command without --peer. If all machines move, see \"Move or rename a node\" in docs/operations.md",
             machine.address
         );
         return Err(
@@ -62,17 +62,6 @@ pub(super) async fn rewrite_files(machine: &Machine, report: &Report) -> Result<
     // Last, because the next run takes the machine's address from this file.
     files::write_own(FRONT_FILE, &machine.front_file(&front_config()?.front.name, &machine.vips()))?;
     report.changed(format!("wrote {} into the files of node and front", machine.address));
-    Ok(())
-}
-
-/// Tells the node where other nodes are now. The service `posthouse-peers` replaces the list when there is a quorum.
-pub(super) fn add_peers(peers: &[IpAddr]) -> Result<()> {
-    let known = files::read(NODE_LIST)?.unwrap_or_default();
-    let lines = peers.iter().map(|peer| format!("{}\n", SocketAddr::new(*peer, CLUSTER_PORT)));
-    let new: String = lines.filter(|line| !known.contains(line.as_str())).collect();
-    if !new.is_empty() {
-        files::write(NODE_LIST, &(new + &known))?;
-    }
     Ok(())
 }
 

@@ -72,6 +72,7 @@ impl Plan {
         let mut former_address = None;
         if let Some(new) = args.address.filter(|_| new_address::is_wanted(&machine, args)) {
             new_address::must_be_possible(&machine).await?;
+            machine.peers.clone_from(&args.peer);
             former_address = Some(std::mem::replace(&mut machine.address, new));
         }
         if machine.named_virtual_ips.is_none() {
@@ -249,7 +250,9 @@ impl Plan {
     pub(super) async fn print(&self) {
         let Machine { name, fqdn, cluster, address, .. } = &self.machine;
         let role = match &self.machine.replaces {
-            _ if let Some(former) = self.former_address => format!("this machine moves from {former}"),
+            _ if let Some(former) = self.former_address.filter(|former| former != address) => {
+                format!("this machine moves from {former}")
+            }
             _ if self.machine.is_member => "this machine has joined before".to_owned(),
             _ if self.machine.is_founding => "new".to_owned(),
             Some(replaced) => format!("this machine replaces {}", replaced.name),
