@@ -13,7 +13,7 @@ const NOT_AS_JSON: [&str; 2] = ["AddDataKey", "RenewCertificate"];
 
 /// The fields that have a secret. `Debug` prints only the name of their message. A request is serialized without them,
 /// so they cannot reach the audit trail. Errors of the JSON API do not quote them.
-const SECRET_FIELDS: [(&str, &[&str]); 28] = [
+const SECRET_FIELDS: [(&str, &[&str]); 29] = [
     ("AddDataKeyRequest", &["data_keys"]),
     ("AddDkimKeyRequest", &["private_key"]),
     ("BeginOidcReply", &["flow"]),
@@ -37,6 +37,7 @@ const SECRET_FIELDS: [(&str, &[&str]); 28] = [
     ("PutDirectoryRequest", &["password"]),
     ("PutRouteRequest", &["auth_password", "oauth_secret"]),
     ("RestoreObjectRequest", &["value"]),
+    ("SetDailyBackupRequest", &["passphrase"]),
     ("SetSettingsRequest", &["proxy_password", "oidc_secret"]),
     ("SignInReply", &["secret"]),
     ("SignInRequest", &["link", "password"]),

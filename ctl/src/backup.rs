@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use posthouse_policy::backup::{BackupContents, BackupHeader, header, open};
 use posthouse_proto::rpc;
-use posthouse_proto::v1::CreateBackupRequest;
+use posthouse_proto::v1::{CreateBackupRequest, SetDailyBackupRequest};
 use posthouse_runtime::text_file;
 use serde_json::json;
 
 use crate::config_files::restored::{self, RestoreArgs};
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
+use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output;
 
 /// `backup …`.
@@ -20,6 +21,10 @@ use crate::output;
 pub(crate) enum BackupCommand {
     /// Save configuration and keys in an encrypted file
     Create(CreateArgs),
+    /// Make every node write a backup each day
+    Daily(DailyArgs),
+    /// Save a copy of the newest daily backup
+    Fetch(FetchArgs),
     /// Check a backup file; no cluster is needed
     Verify(VerifyArgs),
     /// Put single objects of a backup back into the cluster
@@ -33,7 +38,7 @@ pub(crate) enum BackupCommand {
   posthousectl backup create mail.backup --passphrase-file /root/backup-passphrase
 
 It has connectors, ranges, logins, domains, routes, certificates and settings, and no messages: a restored queue would be
-sent again. For a backup each day, see [backup] in the node file. To restore a lost cluster: posthouse restore --help. To \
+sent again. For a backup each day: posthousectl backup daily. To restore a lost cluster: posthouse restore --help. To \
 restore a single object: posthousectl backup restore")]
 pub(crate) struct CreateArgs {
     /// File to write; it must not exist
@@ -41,6 +46,36 @@ pub(crate) struct CreateArgs {
     /// File with the passphrase [default: ask]
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
+}
+
+/// Options of `backup daily`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl backup daily
+  posthousectl backup daily --passphrase-file passphrase
+  posthousectl backup daily --off
+
+Each node keeps its last seven backups, by default in /var/backups/posthouse. Repeat the command to change the passphrase.")]
+pub(crate) struct DailyArgs {
+    /// File with the passphrase [default: ask]
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+    /// Make no more daily backups; the files stay
+    #[arg(long, conflicts_with = "passphrase_file")]
+    off: bool,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
+/// Options of `backup fetch`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl backup fetch mail.backup
+
+It asks for no passphrase: the file is encrypted with that of posthousectl backup daily.")]
+pub(crate) struct FetchArgs {
+    /// File to write; it must not exist
+    file: PathBuf,
 }
 
 /// Options of `backup verify`.
@@ -56,7 +91,16 @@ pub(crate) struct VerifyArgs {
 
 pub(crate) async fn run(command: BackupCommand, console: &Console) -> Result<Exit, Failure> {
     match command {
-        BackupCommand::Create(args) => create(args, console).await,
+        BackupCommand::Create(CreateArgs { file, passphrase_file }) => {
+            let request =
+                CreateBackupRequest { passphrase: passphrase(passphrase_file.as_deref(), true)?, daily: false };
+            report(console, "backup-create", &file, &save(&file, &request, console).await?, "written")
+        }
+        BackupCommand::Daily(args) => daily(args, console).await,
+        BackupCommand::Fetch(FetchArgs { file }) => {
+            let request = CreateBackupRequest { daily: true, ..CreateBackupRequest::default() };
+            report(console, "backup-fetch", &file, &save(&file, &request, console).await?, "written")
+        }
         BackupCommand::Verify(VerifyArgs { file, passphrase_file }) => {
             let (header, _) = opened(&file, passphrase_file.as_deref())?;
             report(console, "backup-verify", &file, &header, "is whole")
@@ -99,23 +143,33 @@ fn passphrase(file: Option<&Path>, is_new: bool) -> Result<String, Failure> {
     Ok(typed)
 }
 
-async fn create(args: CreateArgs, console: &Console) -> Result<Exit, Failure> {
-    let CreateArgs { file: path, passphrase_file } = args;
-    let passphrase = passphrase(passphrase_file.as_deref(), true)?;
-    let output = output::file::create_secret(&path);
-    let mut output = output.map_err(|error| unusable(&path, &error.to_string()))?;
+async fn daily(args: DailyArgs, console: &Console) -> Result<Exit, Failure> {
+    let DailyArgs { passphrase_file, off, write } = args;
+    let passphrase = if off { String::new() } else { passphrase(passphrase_file.as_deref(), true)? };
+    let request = SetDailyBackupRequest { passphrase, off, options: Some(write.options(false)) };
     let mut client = console.client().await?;
-    let request = CreateBackupRequest { passphrase: passphrase.clone() };
-    let made = client.read(rpc::CreateBackup, &request).await;
+    let reply = client.write(rpc::SetDailyBackup, &request).await?;
+    let deed = Deed::new("backup-daily", "backup", "daily", if off { "ended" } else { "set" });
+    finish(console, &mut client, &write, reply, Deed { object: "daily backup".to_owned(), ..deed }).await
+}
+
+async fn save(path: &Path, request: &CreateBackupRequest, console: &Console) -> Result<BackupHeader, Failure> {
+    let mut client = console.client().await?;
+    let mut output = output::file::create_secret(path).map_err(|error| unusable(path, &error.to_string()))?;
+    let made = client.read(rpc::CreateBackup, request).await;
     let written = made.and_then(|reply| {
-        // What is written must also open.
-        let (header, _) = open(&passphrase, &reply.file).map_err(|error| unusable(&path, &error.to_string()))?;
+        // What is written must also open, if its passphrase is known.
+        let checked = if request.daily {
+            header(&reply.file)
+        } else {
+            open(&request.passphrase, &reply.file).map(|(header, _)| header)
+        };
+        let header = checked.map_err(|error| unusable(path, &error.to_string()))?;
         let stored = output.write_all(&reply.file).and_then(|()| output.sync_all());
-        stored.map_err(|error| unusable(&path, &error.to_string()))?;
+        stored.map_err(|error| unusable(path, &error.to_string()))?;
         Ok(header)
     });
-    let header = written.inspect_err(|_| drop(std::fs::remove_file(&path)))?;
-    report(console, "backup-create", &path, &header, "written")
+    written.inspect_err(|_| drop(std::fs::remove_file(path)))
 }
 
 fn report(console: &Console, schema: &str, file: &Path, header: &BackupHeader, what: &str) -> Result<Exit, Failure> {

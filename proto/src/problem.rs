@@ -346,7 +346,7 @@ pub const ALL: &[ProblemCode] = &[
         Exit::Other,
         "The backup is too large for this command.",
         "An answer has at most 200 MB.",
-        "Let a node write it: [backup] in the node file.",
+        "Let the nodes write it: posthousectl backup daily.",
     ),
     row(
         "PH-BACKUP-003",
@@ -354,6 +354,13 @@ pub const ALL: &[ProblemCode] = &[
         "This object cannot be restored from the backup.",
         "The cluster opens only its own backups, and restores connectors, domains, routes, logins, certificates and settings.",
         "For the configuration of another cluster, use posthousectl export there and posthousectl apply here.",
+    ),
+    row(
+        "PH-BACKUP-004",
+        Exit::NotFound,
+        "The node has no daily backup.",
+        "The daily backup is off, or the node has only just started.",
+        "posthousectl backup daily; if it is on already, see posthousectl status",
     ),
     row(
         "PH-CONN-001",

@@ -32,7 +32,7 @@ mod write;
 
 use posthouse_proto::problem::Exit;
 
-pub use cluster::backup::Backup;
+pub use cluster::daily_backup::DailyBackup;
 pub use cluster::formation::{FormationService, Phase};
 pub use cluster::front_link::{FrontLinkService, PushedReadiness, ReadinessWatch};
 pub use cluster::handed_over::note_handed_over;

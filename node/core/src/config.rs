@@ -356,13 +356,26 @@ fn pickup_endings() -> Vec<String> {
     vec!["eml".to_owned()]
 }
 
-/// `[backup]`: one backup of the configuration a day; seven are kept.
+/// `[backup]`: what belongs to this machine of the daily backup.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BackupSection {
     pub directory: Option<PathBuf>,
-    /// File with the passphrase, readable for this node's user.
+    /// File with a passphrase in place of the cluster's, readable for this node's user.
     pub passphrase_file: Option<PathBuf>,
+}
+
+impl NodeConfig {
+    /// The unit of the packages makes the second directory for a node with the first.
+    #[must_use]
+    pub fn backup_directory(&self) -> PathBuf {
+        let (data_dir, packaged) = (&self.node.data_dir, Path::new("/var/backups/posthouse"));
+        match &self.backup.directory {
+            Some(directory) => directory.clone(),
+            None if data_dir == Path::new("/var/lib/posthouse") && packaged.is_dir() => packaged.to_owned(),
+            None => data_dir.join("backups"),
+        }
+    }
 }
 
 /// `[health]`: limits at which fronts stop using this node, before it refuses connections.
@@ -496,9 +509,6 @@ impl NodeConfig {
         }
         if self.cluster.snapshot_count == 0 {
             return bad("cluster.snapshot_count", "must be 1 or more");
-        }
-        if self.backup.directory.is_some() != self.backup.passphrase_file.is_some() {
-            return bad("backup", "needs both directory and passphrase_file");
         }
         if self.smtp.is_empty() {
             return bad("smtp", "needs at least one [[smtp]] socket");

@@ -15,9 +15,9 @@ use crate::rights::Actor;
 const BACKUP_BYTES_MAX: usize = 200 << 20;
 
 /// A sealed backup.
-pub struct Backup {
-    pub header: BackupHeader,
-    pub file: Vec<u8>,
+pub(super) struct Backup {
+    pub(super) header: BackupHeader,
+    pub(super) file: Vec<u8>,
 }
 
 impl Context {
@@ -25,7 +25,7 @@ impl Context {
     ///
     /// # Errors
     /// When the passphrase is too short, or the state cannot be encoded.
-    pub async fn back_up(&self, passphrase: String) -> Result<Backup, String> {
+    pub(super) async fn back_up(&self, passphrase: String) -> Result<Backup, String> {
         let view = self.view();
         let Some(facts) = view.state.facts.clone() else { return Err("the state is empty".to_owned()) };
         let header = BackupHeader {
@@ -52,17 +52,26 @@ pub(crate) async fn create(
     request: v1::CreateBackupRequest,
 ) -> Result<v1::CreateBackupReply, Status> {
     actor.needs_fresh_sign_in("a backup")?;
-    if request.passphrase.chars().count() < posthouse_policy::backup::PASSPHRASE_LENGTH_MIN {
-        return Err(reject("PH-BACKUP-001", "the passphrase is not valid", BackupError::WeakPassphrase));
-    }
+    check_passphrase(&request.passphrase)?;
     let made = context.back_up(request.passphrase).await;
-    let Backup { header, file } = made.map_err(|cause| internal("the backup cannot be made", cause))?;
+    let reply = reply(made.map_err(|cause| internal("the backup cannot be made", cause))?)?;
+    context.last_backup.note().await;
+    Ok(reply)
+}
+
+pub(super) fn reply(Backup { header, file }: Backup) -> Result<v1::CreateBackupReply, Status> {
     if file.len() > BACKUP_BYTES_MAX {
         let cause = format!("it has {} bytes, and an answer at most {BACKUP_BYTES_MAX}", file.len());
         return Err(reject("PH-BACKUP-002", "the backup is too large for this command", cause));
     }
-    context.last_backup.note().await;
     Ok(v1::CreateBackupReply { file, revision: header.revision, created_at: header.created_at })
+}
+
+pub(super) fn check_passphrase(passphrase: &str) -> Result<(), Status> {
+    if passphrase.chars().count() < posthouse_policy::backup::PASSPHRASE_LENGTH_MIN {
+        return Err(reject("PH-BACKUP-001", "the passphrase is not valid", BackupError::WeakPassphrase));
+    }
+    Ok(())
 }
 
 /// Days after which `status` asks for a new backup, and before which a new cluster needs none.
@@ -76,7 +85,7 @@ pub(crate) fn warning(created_at_ms: i64, newest_ms: i64, now_ms: i64) -> Option
     }
     let since = if newest_ms == 0 { "yet".to_owned() } else { format!("since {}", rfc3339(newest_ms)) };
     let warning = Warning::new(WarningKind::Backup, format!("the configuration has not been backed up {since}"));
-    Some(warning.remedy("", command!("posthousectl backup create FILE")))
+    Some(warning.remedy("", command!("posthousectl backup daily")))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 pub(super) mod administrators;
 pub(super) mod authority;
 pub(super) mod backup;
+pub(super) mod daily_backup;
 pub(super) mod departure;
 pub(super) mod derived_access;
 mod device_access;

@@ -66,6 +66,8 @@ pub struct Context {
     pub journal: Arc<Journal>,
     /// When this node last backed up the configuration.
     pub last_backup: LastBackup,
+    /// Where this node writes its daily backups.
+    pub backup_directory: PathBuf,
     /// Collects this node's own status.
     pub local_facts: Arc<dyn Fn() -> LocalFacts + Send + Sync>,
     /// Where this node serves the console, such as `https://10.20.0.11:8443`.

@@ -35,7 +35,10 @@ pub(super) async fn create_backup(
     request: v1::CreateBackupRequest,
 ) -> Result<v1::CreateBackupReply, Status> {
     let audit = Audit::action(context, actor, BACKUP, &());
-    let made = cluster::backup::create(context, actor, request).await;
+    let made = match request.daily {
+        true => cluster::daily_backup::fetch(context, actor).await,
+        false => cluster::backup::create(context, actor, request).await,
+    };
     if made.is_ok() {
         let text = format!("{} took a backup with all keys of the cluster, from {}", actor.who, actor.from);
         Box::pin(alerts::notify(context, "backup_taken", &text)).await;

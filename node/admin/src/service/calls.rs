@@ -13,7 +13,7 @@ use posthouse_proto::v1;
 use tonic::{Request, Status};
 
 use super::audited;
-use crate::cluster::{administrators, authority, drain, fronts, join_tokens, members, upgrade};
+use crate::cluster::{administrators, authority, daily_backup, drain, fronts, join_tokens, members, upgrade};
 use crate::config::{
     address_maps, address_names, allowlist, changes, connector, credential, directory, dkim, domain, history, route,
     settings, tls, virtual_ips,
@@ -85,6 +85,7 @@ calls! { |context, actor, head, request|
         upgrade::finish(context, actor, &members, request).await
     },
     CreateBackup: Administer => audited::create_backup(context, actor, request).await,
+    SetDailyBackup: Administer => daily_backup::set(context, actor, request).await,
     CreateJoinToken: Administer => audited::create_join_token(context, actor, request).await,
     ListJoinTokens: View => Ok(join_tokens::list_join_tokens(context)),
     RevokeJoinToken: Administer => write_by_name(context, actor, request, |id| Change::RevokeJoinToken { id }).await,

@@ -85,7 +85,7 @@ pub(crate) async fn read(
         (SetupStep::Devices, devices(state), "posthousectl connector create --help"),
         (SetupStep::Directory, directory(state, &answers), for_directory),
         (SetupStep::Alerts, alerts(context, state, &answers, &trail), for_alerts),
-        (SetupStep::Backup, backup(&answers, &trail), "posthousectl backup create FILE"),
+        (SetupStep::Backup, backup(&answers, &trail), "posthousectl backup daily"),
         (SetupStep::TestMessage, message, "posthousectl message test ADDRESS"),
     ];
     let steps = steps.map(|(step, Finding { is_done, evidence, time }, command)| {

@@ -300,6 +300,7 @@ impl Member {
             has_stopped_whole: Default::default(),
             alert_results: Default::default(),
             test_messages: Default::default(),
+            backup_directory: dir.join("backups"),
             last_backup: LastBackup::load(dir.join("last-backup")),
             fronts: FrontReports::default(),
             local_facts: Arc::new(LocalFacts::default),

@@ -46,7 +46,7 @@ const CALLS: [(Role, &str); 4] = [
         QueueRelease QueueDelete LogSession ReadSessions SessionKill MessageResend MessagePurge \
         ChangeConfiguration"),
     (Admin, "CreateJoinToken RevokeJoinToken RemoveNode SetNode FinishUpgrade RotateAuthority AddDataKey \
-        TestChange CreateBackup PutAdministrator DeleteAdministrator PutConnector DeleteConnector PutDomain \
+        TestChange CreateBackup SetDailyBackup PutAdministrator DeleteAdministrator PutConnector DeleteConnector PutDomain \
         DeleteDomain PutRoute DeleteRoute AddDkimKey FinishDkimRotation DeleteDkimKey PutCredential \
         CreateCredentials DeleteCredential PutAddressRules PutAlert DeleteAlert PutDirectory DeleteDirectory \
         AllowAgain ImportCertificate IssueCertificate DeleteCertificate PutClientAuthorities RotateFrontKey \

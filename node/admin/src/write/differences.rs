@@ -113,6 +113,7 @@ fn setting_fields(settings: &Settings) -> BTreeMap<String, Value> {
         ("client_ca_pem", &settings.client_ca_pem),
         (PROXY_PASSWORD_KEY, &settings.sealed_proxy_password.0),
         (OIDC_SECRET_KEY, &settings.sealed_oidc_secret.0),
+        ("sealed_backup_passphrase", &settings.sealed_backup_passphrase.0),
     ];
     keys.chain(others.map(|(name, value)| (name.to_owned(), Value::String(value.clone())))).collect()
 }

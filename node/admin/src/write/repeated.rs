@@ -36,6 +36,11 @@ pub(crate) fn keep_equal_secrets(context: &Context, state: &ClusterState, change
             Some(&mut directory.sealed_password.0),
             state.directories.get(&directory.name).map(|found| &found.value.sealed_password),
         ),
+        Change::SetDailyBackup { sealed_passphrase } => keep(
+            SecretName::BackupPassphrase {},
+            Some(&mut sealed_passphrase.0),
+            Some(&state.settings.sealed_backup_passphrase),
+        ),
         Change::SetSettings { values } => {
             for (key, value) in values {
                 let (name, stored) = match key.as_str() {

@@ -34,6 +34,7 @@ async fn show(visit: &Visit, failure: Option<&Failure>) -> Result<Page, Failure>
                 div.row { a.button.primary href="/sign-in?next=/backup" { "Sign in again" } }
             } @else {
                 div.card { div.pad { (form(visit)) } }
+                @if visit.may(Task::Administer) && visit.has_tls() { div.card { div.pad { (daily_form()) } } }
             }
             (Command::new("backup create").argument("FILE"))
         }
@@ -62,6 +63,16 @@ pub(super) fn form(visit: &Visit) -> Html {
     }
 }
 
+fn daily_form() -> Html {
+    html! {
+        form.stack method="post" action="/backup/download" {
+            input type="hidden" name="daily" value="yes";
+            p.muted.small { "After " code { "posthousectl backup daily" } ", each node writes a backup each day, with the passphrase of that command." }
+            div.row { button { "Download the newest daily backup" } }
+        }
+    }
+}
+
 pub(crate) async fn download(visit: &Visit) -> Result<Answer, Failure> {
     match create(visit).await {
         Ok(bytes) => Ok(Answer::File { name: "posthouse.backup", media_type: "application/octet-stream", bytes }),
@@ -80,6 +91,9 @@ async fn create(visit: &Visit) -> Result<Vec<u8>, Failure> {
     if passphrase != visit.typed_secret("again") {
         return Err(Failure::invalid("the two passphrases differ", "type them again"));
     }
-    let request = v1::CreateBackupRequest { passphrase: passphrase.unwrap_or_default() };
+    let request = v1::CreateBackupRequest {
+        passphrase: passphrase.unwrap_or_default(),
+        daily: visit.params.text("daily") == "yes",
+    };
     Ok(visit.send(rpc::CreateBackup, &request).await?.file)
 }

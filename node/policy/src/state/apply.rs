@@ -199,6 +199,9 @@ impl Change {
             }
             Self::DeleteCertificate { name } => delete_certificate(state, command, name),
             Self::PutClientAuthorities { pem } => settings::put_client_authorities(state, command, revision, pem),
+            Self::SetDailyBackup { sealed_passphrase } => {
+                settings::set_daily_backup(state, command, revision, sealed_passphrase)
+            }
             Self::ChangeVirtualIps(change) => virtual_ips::change(state, command, revision, change),
             Self::CreateJoinToken { token } => {
                 // Delete used and expired tokens here, so that the list stays short.

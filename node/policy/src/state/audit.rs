@@ -19,6 +19,8 @@ pub enum AuditEvent {
     DroppedCa,
     /// The authorities of client certificates were cleared or replaced.
     ClientAuthorities { is_cleared: bool },
+    /// The daily backup has got a passphrase, or was ended.
+    DailyBackup { is_on: bool },
     /// Virtual IPs were taken up or down. With neither, the cluster has only taken over the list of its machines.
     VirtualIps { added: Vec<IpAddr>, removed: Vec<IpAddr> },
     /// A change of one object.
@@ -65,8 +67,9 @@ impl AuditEvent {
     /// Reads a stored text. `None` for the texts of other changes, which only people read.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let mut fixed =
-            [Self::DroppedCa].into_iter().chain([true, false].map(|is_cleared| Self::ClientAuthorities { is_cleared }));
+        let switched =
+            [true, false].map(|is_on| [Self::ClientAuthorities { is_cleared: is_on }, Self::DailyBackup { is_on }]);
+        let mut fixed = [Self::DroppedCa].into_iter().chain(switched.into_iter().flatten());
         if let Some(event) = fixed.find(|event| event.to_string() == text) {
             return Some(event);
         }
@@ -126,7 +129,11 @@ impl AuditEvent {
     pub(super) fn is_final(&self) -> bool {
         matches!(
             self,
-            Self::CreatedCluster { .. } | Self::DroppedCa | Self::ClientAuthorities { .. } | Self::VirtualIps { .. }
+            Self::CreatedCluster { .. }
+                | Self::DroppedCa
+                | Self::ClientAuthorities { .. }
+                | Self::VirtualIps { .. }
+                | Self::DailyBackup { .. }
         )
     }
 
@@ -150,6 +157,8 @@ impl fmt::Display for AuditEvent {
             Self::ClientAuthorities { is_cleared } => {
                 write!(f, "{} the authorities of client certificates", if *is_cleared { "cleared" } else { "replaced" })
             }
+            Self::DailyBackup { is_on: true } => f.write_str("gave the daily backup a passphrase"),
+            Self::DailyBackup { is_on: false } => f.write_str("ended the daily backup"),
             Self::VirtualIps { added, removed } => {
                 f.write_str("changed the virtual IPs")?;
                 added.iter().try_for_each(|address| write!(f, " +{address}"))?;

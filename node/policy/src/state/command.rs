@@ -221,6 +221,11 @@ pub enum Change {
         /// PEM; empty: none.
         pem: String,
     },
+    /// Makes every node write a daily backup.
+    SetDailyBackup {
+        /// Empty: no more daily backups.
+        sealed_passphrase: crate::secret::SealedSecret,
+    },
     /// Takes virtual IPs up and down.
     ChangeVirtualIps(VirtualIpChange),
     CreateJoinToken {

@@ -113,6 +113,8 @@ settings! {
         oidc_tls_ca: String = String::new() => row(49, Kind::Pem, Administrators).bounds(0, 1 << 16).level(4);
         /// The client secret, encrypted with the cluster's data key; empty: none.
         sealed_oidc_secret: SealedSecret = SealedSecret::default(), sparse;
+        /// The passphrase of the daily backup, encrypted with the cluster's data key; empty: there is no daily backup.
+        sealed_backup_passphrase: SealedSecret = SealedSecret::default(), sparse;
         /// on or off: whether name+tag@DOMAIN follows the alias of name@DOMAIN, unless it has its own alias
         plus_addressing: bool = false => row(22, Switch, Addresses).level(4);
         /// steps of status --setup that this cluster does not need, separated by commas, such as directory,alerts
@@ -251,9 +253,11 @@ impl Settings {
     }
 
     /// The settings after a rollback to `then`. The certificate authorities stay, because restoring old ones would undo
-    /// a revocation. So do the virtual IPs that the machines serve: another machine may have such an address by now.
+    /// a revocation. So do the virtual IPs that the machines serve: another machine may have such an address by now. The
+    /// daily backup stays too, so that it neither ends unnoticed nor gets a passphrase that was given up.
     pub(super) fn rolled_back_to(&self, then: Self, revision: u64) -> Self {
         let mut settings = Self { revision: self.revision, client_ca_pem: self.client_ca_pem.clone(), ..then };
+        settings.sealed_backup_passphrase.clone_from(&self.sealed_backup_passphrase);
         if self.served_addresses.is_some() {
             settings.served_addresses.clone_from(&self.served_addresses);
             settings.virtual_addresses.clone_from(&self.virtual_addresses);
@@ -336,6 +340,23 @@ pub(super) fn put_client_authorities(
     pem.clone_into(&mut settings.client_ca_pem);
     settings.revision = revision;
     Ok(one(ObjectKey::Settings, AuditEvent::ClientAuthorities { is_cleared: pem.is_empty() }.to_string()))
+}
+
+/// An empty passphrase ends the daily backup.
+pub(super) fn set_daily_backup(
+    state: &mut ClusterState,
+    command: &Command,
+    revision: u64,
+    sealed_passphrase: &SealedSecret,
+) -> Result<Done, Refusal> {
+    check_revision(state, command)?;
+    if state.settings.sealed_backup_passphrase == *sealed_passphrase {
+        return Ok(Done::default());
+    }
+    let settings = Arc::make_mut(&mut state.settings);
+    settings.sealed_backup_passphrase.clone_from(sealed_passphrase);
+    settings.revision = revision;
+    Ok(one(ObjectKey::Settings, AuditEvent::DailyBackup { is_on: !sealed_passphrase.is_empty() }.to_string()))
 }
 
 pub(super) fn check_revision(state: &ClusterState, command: &Command) -> Result<(), Refusal> {

@@ -343,6 +343,7 @@ impl Node {
             process: now_ms(),
             local_facts: facts.reader(),
             last_backup: facts.last_backup.clone(),
+            backup_directory: self.config.backup_directory(),
             data_dir: dir.clone(),
             fronts: facts.fronts.get_or_init(FrontReports::default).clone(),
             console_url: self.config.console_url(),
@@ -362,7 +363,8 @@ impl Node {
         scope.spawn_until_ended(posthouse_admin::watch_missing(Arc::clone(&context)));
         scope.spawn_until_ended(posthouse_admin::clear_quarantine(Arc::clone(&context)));
         scope.spawn_until_ended(posthouse_admin::note_handed_over(Arc::clone(&context)));
-        scope.spawn_until_ended(backup::daily(Arc::clone(&context), self.config.backup.clone(), facts.jobs.clone()));
+        let daily = posthouse_admin::DailyBackup::new(Arc::clone(&context), self.config.backup.passphrase_file.clone());
+        scope.spawn_until_ended(backup::daily(daily, facts.jobs.clone()));
         Ok((context, protocol_log))
     }
 

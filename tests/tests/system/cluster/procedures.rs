@@ -25,8 +25,10 @@ fn procedures_of_the_manual_on_one_cluster() {
         a_colleague_comes_and_goes,
         deleted_objects_come_back_from_a_backup,
         a_wrong_clock_is_named,
+        every_node_makes_the_daily_backup,
         the_ca_is_replaced_while_mail_flows,
         a_node_gets_another_name,
+        the_daily_backup_outlives_keys_and_members,
         a_lost_majority_is_recovered,
         a_backup_starts_a_new_cluster,
     }
@@ -320,6 +322,43 @@ fn a_lost_majority_is_recovered(cluster: &mut TestCluster) {
     }
     cluster.wait_healthy();
     until(START, "all members have the same state", || cluster.agrees().then_some(()));
+}
+
+/// Waits until the newest daily backup of a node opens with the passphrase in this file.
+fn fetch_daily(cluster: &TestCluster, node: usize, phrase: &str) {
+    let copy = cluster.path().join("daily.backup").display().to_string();
+    let fetch = format!("--endpoint {} backup fetch {copy}", cluster.nodes[node].rpc);
+    until(START, "the daily backup opens", || {
+        _ = std::fs::remove_file(&copy);
+        let verify = format!("backup verify {copy} --passphrase-file {}", cluster.path().join(phrase).display());
+        (cluster.ctl.line(&fetch).0 == 0 && cluster.ctl.line(&verify).0 == 0).then_some(())
+    });
+}
+
+fn every_node_makes_the_daily_backup(cluster: &mut TestCluster) {
+    let (ctl, dir) = (&cluster.ctl, cluster.path().display());
+    ctl.says(&format!("backup fetch {dir}/daily.backup"), 3, &["posthousectl backup daily"]);
+    let before = ctl.last_change()["revision"].clone();
+    for (phrase, text) in [("short", "short"), ("first", "the first passphrase"), ("second", "the second passphrase")] {
+        std::fs::write(cluster.path().join(phrase), text).unwrap();
+    }
+    ctl.says(&format!("backup daily --passphrase-file {dir}/short"), 8, &["PH-BACKUP-001"]);
+    for phrase in ["first", "second"] {
+        ctl.says(&format!("backup daily --passphrase-file {dir}/{phrase}"), 0, &["outside the cluster"]);
+        (0..3).for_each(|node| fetch_daily(cluster, node, phrase));
+    }
+    ctl.says(&format!("history rollback {before} --object settings --yes"), 0, &[]);
+}
+
+/// The passphrase is sealed with a new key by now, and no node has a file.
+fn the_daily_backup_outlives_keys_and_members(cluster: &mut TestCluster) {
+    cluster.wait_healthy();
+    std::fs::remove_dir_all(cluster.nodes[0].dir.join("data/backups")).unwrap();
+    cluster.kill_node(0);
+    cluster.restart_node(0);
+    fetch_daily(cluster, 0, "second");
+    cluster.wait_healthy();
+    cluster.ctl.says("backup daily --off", 0, &["daily backup ended"]);
 }
 
 fn a_backup_starts_a_new_cluster(cluster: &mut TestCluster) {

@@ -33,7 +33,8 @@ kinds! {
     2 Settings in settings: Arc<Settings> => row("settings").history().table::<Settings>("The cluster"),
         secrets in secrets::of_settings {
             ProxyPassword() password = "proxy-password",
-            OidcSecret() secret = "oidc-secret"
+            OidcSecret() secret = "oidc-secret",
+            BackupPassphrase() passphrase = "backup-passphrase"
         };
     /// Receive connectors by name.
     3 Connector(name: String) in connectors: Objects<String, Arc<ReceiveConnector>>

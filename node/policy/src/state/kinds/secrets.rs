@@ -52,9 +52,13 @@ pub(super) fn of_each<'a, V: Clone>(
 
 /// Settings without a secret are left out: their changes do not disturb a rotation.
 pub(super) fn of_settings(settings: &mut Arc<Settings>) -> Vec<Holder<'_>> {
-    let Settings { revision, sealed_proxy_password, sealed_oidc_secret, .. } = Arc::make_mut(settings);
-    let mut secrets =
-        vec![(SecretName::ProxyPassword {}, sealed_proxy_password), (SecretName::OidcSecret {}, sealed_oidc_secret)];
+    let Settings { revision, sealed_proxy_password, sealed_oidc_secret, sealed_backup_passphrase, .. } =
+        Arc::make_mut(settings);
+    let mut secrets = vec![
+        (SecretName::ProxyPassword {}, sealed_proxy_password),
+        (SecretName::OidcSecret {}, sealed_oidc_secret),
+        (SecretName::BackupPassphrase {}, sealed_backup_passphrase),
+    ];
     secrets.retain(|(_, sealed)| !sealed.is_empty());
     if secrets.is_empty() { Vec::new() } else { vec![Holder { key: ObjectKey::Settings, revision, secrets }] }
 }

@@ -10,13 +10,12 @@ pub(super) fn backups_restore_objects(site: &Site) {
     let page = Page::read("backup.md");
     let n1 = site.machine("n1");
     n1.run("sudo install -d -o root -m 755 /var/backups/posthouse");
-    n1.run(page.block("[backup]"));
-    n1.until("posthousectl status | grep -i 'backup.*permission denied'");
-    n1.run("sudo chown posthouse /var/backups/posthouse; sudo systemctl restart posthouse-node");
-    n1.until("sudo sh -c 'ls /var/backups/posthouse/*.backup'");
-    n1.run(
-        "sudo sh -c 'posthousectl backup verify /var/backups/posthouse/* --passphrase-file /etc/posthouse/backup-*'",
-    );
+    in_terminal(n1, page.block("backup daily"), PASSPHRASE);
+    n1.until("posthousectl status | grep -i 'backup on n1.*permission denied'");
+    site.machine("n2").until("sudo sh -c 'ls /var/backups/posthouse/*.backup'");
+    n1.run("sudo chown posthouse /var/backups/posthouse");
+    n1.until(page.block("backup fetch").split('\'').nth(1).unwrap());
+    in_terminal(n1, "posthousectl backup verify daily.backup", PASSPHRASE);
 
     n1.run("posthousectl credential create erp --sender erp@corp.example --generate");
     in_terminal(n1, page.block("backup create"), PASSPHRASE);
