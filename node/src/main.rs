@@ -131,6 +131,9 @@ enum Command {
         /// Without a node file: this machine's address in the cluster [default: its only address]
         #[arg(long, value_name = "IP")]
         address: Option<std::net::IpAddr>,
+        /// Only try the backup, beside the running cluster: hold all mail, send no alert, and take no virtual IP
+        #[arg(long)]
+        trial: bool,
     },
     /// Read a node or front file, say what is wrong with it, and start nothing
     CheckConfig {
@@ -237,7 +240,7 @@ fn run(command: Command) -> Result<(), (u8, String)> {
             print!("{}", text.map_err(|error| (EX_SOFTWARE, error.to_string()))?);
             Ok(())
         }
-        Command::Restore { config, backup, passphrase_file, name, address } => {
+        Command::Restore { config, backup, passphrase_file, name, address, trial } => {
             let (config, next) = if setup::restore::is_missing(&config) {
                 let next = match &name {
                     Some(name) => command!("sudo posthouse setup --name", name),
@@ -254,7 +257,7 @@ fn run(command: Command) -> Result<(), (u8, String)> {
                 (NodeConfig::load(&config).map_err(usage)?, None)
             };
             let text = app::read_passphrase(&passphrase_file)
-                .and_then(|passphrase| app::restore(&config, &backup, &passphrase, next));
+                .and_then(|passphrase| app::restore(&config, &backup, &passphrase, next, trial));
             print!("{}", text.map_err(|error| (EX_SOFTWARE, error.to_string()))?);
             Ok(())
         }

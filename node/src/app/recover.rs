@@ -3,8 +3,10 @@
 
 use std::fmt::Write as _;
 use std::io;
+use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
 use posthouse_core::config::NodeConfig;
 use posthouse_core::pki::{Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, Redacted, chain_public_key};
@@ -21,6 +23,7 @@ use super::{AppError, RAFT_WATERMARK, leave};
 /// The rebuilt data before they take their place.
 const NEW: &str = "raft.new";
 const NEW_WATERMARK: &str = "raft.new.confirmed";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn refused(text: impl Into<String>) -> AppError {
     AppError::Refused(text.into())
@@ -221,6 +224,7 @@ pub fn restore(
     backup: &Path,
     passphrase: &str,
     setup: Option<CommandLine>,
+    is_trial: bool,
 ) -> Result<String, AppError> {
     let dir = &config.node.data_dir;
     super::node::make_data_dir(dir)?;
@@ -233,6 +237,9 @@ pub fn restore(
     let data_key = DataKey::from_bytes(&contents.data_key).map_err(|error| refused(error.to_string()))?;
     let Salvaged { state, last } =
         decode_backup(dir, &contents.snapshot).map_err(|error| refused(error.to_string()))?;
+    if setup.is_some() && !is_trial {
+        original_must_be_gone(&state, config)?;
+    }
     let state = with_new_lineage(state);
     let Some(facts) = state.facts.clone() else { return Err(refused("the backup has no cluster")) };
     let ca_key = data_key.open(CA_KEY_CONTEXT, &facts.sealed_ca_key).map_err(|error| refused(error.to_string()))?;
@@ -276,13 +283,35 @@ pub fn restore(
         ca_pem: facts.ca_pem.clone(),
     };
     let what = format!("restored the cluster on {} from a backup of {}", identity.name, header.created_at);
-    let rebuilt = state.rebuilt_with(member, record(position, what));
+    let mut rebuilt = state.rebuilt_with(member, record(position, what));
+    if is_trial {
+        rebuilt = rebuilt.for_trial(position.index, now_ms());
+    }
     leave::set_aside(dir).map_err(disk(dir))?;
     Identity::save_data_key(dir, &data_key)?;
     replace_raft(dir, identity.node_id, &rebuilt, position)?;
     identity.save(dir)?;
     give_back(dir)?;
-    Ok(restored(&identity, &header, &rebuilt, setup))
+    let trial =
+        if is_trial { "This is a trial: it holds all mail, sends no alert, and takes no virtual IP.\n" } else { "" };
+    Ok(format!("{trial}{}", restored(&identity, &header, &rebuilt, setup)))
+}
+
+/// A copy beside its original would send the alerts of a cluster that has lost all its nodes.
+fn original_must_be_gone(state: &ClusterState, config: &NodeConfig) -> Result<(), AppError> {
+    let answers = |member: &&Member| {
+        let sockets = member.rpc_address.to_socket_addrs().into_iter().flatten();
+        member.rpc_address != config.advertise()
+            && sockets.take(2).any(|socket| TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT).is_ok())
+    };
+    let Some(Member { name, rpc_address, .. }) = state.members.values().map(|found| &found.value).find(answers) else {
+        return Ok(());
+    };
+    Err(refused(format!(
+        "node {name} of this cluster still answers at {rpc_address}. Nothing was changed.\n\
+         To try the backup beside the running cluster, add --trial. Otherwise switch the old machines off, or go on with a \
+         survivor: docs/recovery.md"
+    )))
 }
 
 fn restored(identity: &Identity, header: &BackupHeader, state: &ClusterState, setup: Option<CommandLine>) -> String {

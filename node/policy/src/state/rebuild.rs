@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::changes::shadow::forget_removed_members;
 use super::{AuditRecord, ClusterState, Member, Versioned};
+use crate::route::{QueueAction, QueueRule, RuleFilter};
 use crate::state::Feature;
 
 /// A rebuild skips at least so many node ids, which the old cluster may have given out since, and up to so many more.
@@ -12,6 +13,8 @@ const SKIPPED_IDS_MIN: u64 = 1_000;
 const SKIPPED_IDS_RANGE: u64 = 1 << 20;
 /// Nodes of earlier rebuilds whose labels are kept.
 const EARLIER_NODES_MAX: usize = 64;
+/// Longer than a forgotten machine runs.
+const TRIAL_HOLDS_MS: i64 = 20 * 365 * 24 * 3_600_000;
 
 impl ClusterState {
     /// The first step of a rebuild: makes this state unlike every other rebuild of it, by the number `random`.
@@ -54,6 +57,30 @@ impl ClusterState {
         forget_removed_members(&mut state, (revision, record.at_ms), &removed);
         Arc::make_mut(&mut state.audit).insert(revision, Arc::new(record));
         state.with_new_digest()
+    }
+
+    /// For the trial of a backup beside the running cluster: nothing leaves, and no address is taken. A rule holds all mail.
+    #[must_use]
+    pub fn for_trial(mut self, revision: u64, at_ms: i64) -> Self {
+        self.alerts = Arc::default();
+        self.open_warnings = Arc::default();
+        let settings = Arc::make_mut(&mut self.settings);
+        settings.virtual_addresses.clear();
+        settings.served_addresses = None;
+        settings.console_url.clear();
+        settings.tls_report_sender = None;
+
+        let rule = QueueRule {
+            id: revision,
+            action: QueueAction::Hold,
+            filter: RuleFilter::default(),
+            made_by: "local".to_owned(),
+            reason: "this cluster is the trial of a backup".to_owned(),
+            made_at_ms: at_ms,
+            expires_at_ms: at_ms.saturating_add(TRIAL_HOLDS_MS),
+        };
+        self.queue_rules = Arc::new([(revision, Versioned { revision, value: Arc::new(rule) })].into());
+        self.with_new_digest()
     }
 
     /// By name, the labels of the members, and of the nodes that have not returned since the last rebuild.

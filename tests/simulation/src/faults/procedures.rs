@@ -139,7 +139,7 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
 
 fn restore(host: &Host) {
     host.offline("restore", |config| {
-        app::restore(config, administrator::BACKUP.as_ref(), administrator::PASSPHRASE, None)
+        app::restore(config, administrator::BACKUP.as_ref(), administrator::PASSPHRASE, None, false)
     });
     host.start();
 }

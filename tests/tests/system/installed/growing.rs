@@ -204,15 +204,4 @@ fn a_virtual_ip_is_added_later_over_ipv6() {
     let settings = n2.run("posthousectl settings list -o json");
     assert!(settings.contains("https://[fd00::26]:8443") && !settings.contains("fd00::25"), "{settings}");
     site.relays("changed");
-
-    // A drill with a backup, beside the running cluster.
-    n1.run("openssl rand -hex 20 >passphrase; posthousectl backup create mail.backup --passphrase-file passphrase");
-    let files = ["passphrase", "mail.backup"].map(|file| n1.path(&format!("/home/admin/{file}")));
-    let n3 = site.add_machine("n3", "10.20.0.13");
-    files.iter().for_each(|file| n3.bring(file));
-    n3.run(&format!("{INSTALL}; sudo ip address add fd00::13/64 dev ens192 nodad"));
-    let said = n3.fails(Page::read("backup.md").block("posthouse restore"));
-    assert!(said.contains("is no running front of this cluster"), "{said}");
-    n3.run("sudo posthouse setup --no-vip");
-    assert_ne!(site.holder(), "n3");
 }

@@ -203,7 +203,8 @@ fn purged_packages_leave_accepted_mail(site: &mut Site) {
         let (succeeded, waiting) = site.machine(name).try_run(&list);
         (succeeded && !waiting.trim().is_empty()).then_some(())
     });
-    let said = site.machine(name).run("sudo touch /etc/posthouse/backup-passphrase; sudo apt purge posthouse posthousectl");
+    let said =
+        site.machine(name).run("sudo touch /etc/posthouse/backup-passphrase; sudo apt purge posthouse posthousectl");
     assert!(said.contains("/var/lib/posthouse is kept") && said.contains("backup-passphrase is kept"), "{said}");
     site.machine(name).run("sudo rm /etc/posthouse/backup-passphrase; sudo rmdir /etc/posthouse");
     let left = site

@@ -1,6 +1,9 @@
 //! Follows `docs/backup.md`.
 
-use posthouse_tests::site::{Page, Site, join_line};
+use std::time::Duration;
+
+use posthouse_tests::site::{OFFICE, PRINTER, Page, Site, join_line};
+use posthouse_tests::{Device, Outcome};
 
 use super::{has, in_terminal, write};
 
@@ -29,6 +32,41 @@ pub(super) fn backups_restore_objects(site: &Site) {
     let undo = page.block("history undo").replace("undo 41", &format!("undo {}", revisions[2]));
     in_terminal(n1, &undo.replace("rollback 36", &format!("rollback {}", revisions[0])), "");
     assert_eq!(n1.run("posthousectl allowlist list printers | grep -o '10.30.9..'"), "10.30.9.1\n");
+}
+
+/// A counter on the spare machine sees each packet to the receiver of alerts.
+pub(super) fn a_trial_of_a_backup_sends_nothing(site: &mut Site) {
+    let page = Page::read("backup.md");
+    let n1 = site.machine("n1");
+    write(n1, "url", "https://mail.corp.example/alerts");
+    n1.run("posthousectl alert add trial --url-file url");
+    in_terminal(n1, "posthousectl backup create trial.backup", PASSPHRASE);
+    n1.run("posthousectl alert remove trial --yes");
+    let backup = site.path().join("mail.backup");
+    std::fs::copy(n1.path("/home/admin/trial.backup"), &backup).unwrap();
+
+    let n4 = site.add_machine("n4", "10.20.0.14");
+    n4.bring(&backup);
+    write(n4, "passphrase", PASSPHRASE);
+    n4.run(Page::read("install.md").block("apt install"));
+    has(&n4.fails(page.block("posthouse restore")), &["still answers", "--trial"]);
+    n4.run(
+        "sudo nft 'add table ip f; add chain ip f o { type filter hook output priority 0; }
+                   add rule ip f o ip daddr 10.20.0.5 tcp dport 443 counter'",
+    );
+    n4.run(page.block("--trial"));
+    n4.fails("systemctl is-active keepalived");
+
+    let outcome =
+        site.lab.at(OFFICE, || Device::new(PRINTER, ([10, 20, 0, 14], 25).into()).send("trial", "a@partner.example"));
+    assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
+    let n4 = site.machine("n4");
+    n4.until("posthousectl queue list | grep held; { posthousectl status || true; } | grep 'may be lost'");
+    // The cluster tells a receiver of a risk within this time.
+    std::thread::sleep(Duration::from_secs(20));
+    has(&n4.run("sudo nft list table ip f"), &["packets 0 "]);
+    assert!(!site.arrived().contains("trial"));
+    site.power_off("n4");
 }
 
 pub(super) fn empty_machines_are_restored(site: &mut Site) {

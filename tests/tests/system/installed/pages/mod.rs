@@ -13,7 +13,7 @@ use posthouse_tests::faults::netns::in_namespace;
 use posthouse_tests::site::{Machine, OFFICE, Page, SOON, Site, VIRTUAL_IP};
 use posthouse_tests::{Device, claims, needs, shells, until};
 
-use self::backup::{backups_restore_objects, empty_machines_are_restored};
+use self::backup::{a_trial_of_a_backup_sends_nothing, backups_restore_objects, empty_machines_are_restored};
 use self::migration::exchange_is_switched_off;
 use self::proxies::proxies_keep_the_address_of_a_device;
 use self::virtual_machines::{all_machines_are_restored, one_and_two_machines_are_restored};
@@ -31,6 +31,7 @@ fn the_manual_runs_on_the_installed_site() {
         planned_work_loses_nothing,
         proxies_keep_the_address_of_a_device,
         backups_restore_objects,
+        a_trial_of_a_backup_sends_nothing,
         empty_machines_are_restored,
         exchange_is_switched_off,
     }
