@@ -361,7 +361,7 @@ fn pickup_endings() -> Vec<String> {
 #[serde(deny_unknown_fields, default)]
 pub struct BackupSection {
     pub directory: Option<PathBuf>,
-    /// File with a passphrase in place of the cluster's, readable for this node's user.
+    /// File with a passphrase for as long as the cluster has none, readable for this node's user.
     pub passphrase_file: Option<PathBuf>,
 }
 

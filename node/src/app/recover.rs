@@ -6,6 +6,7 @@ use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_core::config::NodeConfig;
@@ -240,7 +241,11 @@ pub fn restore(
     if setup.is_some() && !is_trial {
         original_must_be_gone(&state, config)?;
     }
-    let state = with_new_lineage(state);
+    let mut state = with_new_lineage(state);
+    // Machines that still run would follow the list of the backup. Without a list they keep their addresses.
+    if setup.is_none() {
+        Arc::make_mut(&mut state.settings).served_addresses = None;
+    }
     let Some(facts) = state.facts.clone() else { return Err(refused("the backup has no cluster")) };
     let ca_key = data_key.open(CA_KEY_CONTEXT, &facts.sealed_ca_key).map_err(|error| refused(error.to_string()))?;
     let own = Authority::load(&facts.ca_pem, &ca_key, &facts.id)

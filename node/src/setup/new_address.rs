@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use posthouse_client::keepalived::unicast;
 use posthouse_policy::advice::command;
 use posthouse_runtime::hosts;
 
@@ -10,6 +11,7 @@ use super::checks::{self, listed};
 use super::error::{Obstacle, Result};
 use super::files::{self, Author, FRONT_FILE, NODE_FILE, PEER_LIST, is_keepalived_ours};
 use super::machine::{Machine, front_config};
+use super::peers;
 use super::system::{self, FRONT_UNIT, KEEPALIVED_UNIT, NODE_UNIT, PEERS_UNIT};
 use super::terminal::Report;
 
@@ -57,7 +59,9 @@ pub(super) async fn rewrite_files(machine: &Machine, report: &Report) -> Result<
     for unit in [PEERS_UNIT, FRONT_UNIT, NODE_UNIT] {
         system::systemctl("stop", unit).await?;
     }
-    files::remove(PEER_LIST)?;
+    let peers = peers::listed_fronts(&files::read(PEER_LIST)?.unwrap_or_default());
+    let peers: Vec<String> = peers.iter().filter(|peer| peer.is_ipv4() == machine.address.is_ipv4()).map(ToString::to_string).collect();
+    files::write(PEER_LIST, &unicast(machine.address, &peers))?;
     files::write_own(NODE_FILE, &machine.node_file())?;
     // Last, because the next run takes the machine's address from this file.
     files::write_own(FRONT_FILE, &machine.front_file(&front_config()?.front.name, &machine.vips()))?;

@@ -93,7 +93,7 @@ impl Follower {
         };
         let has_quorum = !reply.front_addresses.is_empty();
         if has_quorum {
-            self.follow_peers(&reply, &before)?;
+            self.follow_peers(&reply, &before).await?;
         }
         // The peers do not wait for the questions to the network.
         if !is_starting {
@@ -107,7 +107,7 @@ impl Follower {
     }
 
     /// `before` is the text of [`PEER_LIST`].
-    fn follow_peers(&mut self, reply: &PeersReply, before: &str) -> Result<()> {
+    async fn follow_peers(&mut self, reply: &PeersReply, before: &str) -> Result<()> {
         let listed = listed_fronts(before);
         // The machine may have got another address.
         if !reply.front_addresses.contains(&self.own.to_string()) {
@@ -117,7 +117,9 @@ impl Follower {
         let peers = self.with_removed(checked_fronts(&reply.front_addresses, self.own), &listed, Instant::now());
         let peers: Vec<String> = peers.iter().map(ToString::to_string).collect();
         let text = format!("{HEADER}{}", unicast(self.own, &peers));
-        if text != before {
+        // A single machine of 0.5.0 multicasts, and the change to unicast pauses its address. So an upgrade does not make it.
+        let is_kept = before == HEADER && peers.is_empty() && reply.served.is_none() && system::is_active(KEEPALIVED_UNIT).await;
+        if text != before && !is_kept {
             reload::note()?;
             files::write(PEER_LIST, &text)?;
             tracing::info!(peers = peers.join(" "), "wrote the peers of keepalived");

@@ -35,6 +35,8 @@ pub(super) struct Plan {
     pub token: Option<String>,
     /// The virtual IPs that the flags give up.
     pub dropped: Vec<IpAddr>,
+    /// The virtual IPs can only be chosen when the node runs.
+    pub is_choice_deferred: bool,
     /// The member's address before this run, if it gets another address.
     pub former_address: Option<IpAddr>,
 }
@@ -84,7 +86,7 @@ impl Plan {
             args.interface = earlier.filter(|earlier| *earlier != own.interface && has_interface(earlier));
         }
         let dropped = cluster_list::dropped(&machine, args, report).await?;
-        let mut plan = Self { machine, token: text, dropped, former_address };
+        let mut plan = Self { machine, token: text, dropped, is_choice_deferred: false, former_address };
 
         let mut found = SetupError::default();
         found.note(plan.choose_virtual_ips(args, survey.as_ref()).await);
@@ -146,7 +148,7 @@ impl Plan {
                 Process::at(machine::node_config()?.socket()).virtual_ips().await?
             }
             None => {
-                self.machine.virtual_ips = None;
+                self.is_choice_deferred = true;
                 return Ok(());
             }
         };
@@ -258,7 +260,7 @@ impl Plan {
             Some(replaced) => format!("this machine replaces {}", replaced.name),
             None => "this machine joins".to_owned(),
         };
-        let vips = match &self.machine.virtual_ips {
+        let vips = match self.machine.virtual_ips.as_ref().filter(|_| !self.is_choice_deferred) {
             None => "checked when the node runs".to_owned(),
             Some(vips) if vips.networks.is_empty() => "none".to_owned(),
             Some(vips) => {

@@ -15,7 +15,7 @@ use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Rows, or_dash};
 
 /// The cluster asks its machines, issues certificates, and waits until the machines have followed.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(50);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `vip …`.
 #[derive(Debug, Subcommand)]
@@ -36,7 +36,7 @@ pub(crate) enum VipCommand {
 
 The address must lie in a network of the machines. It is refused while another machine answers for it.")]
 pub(crate) struct AddArgs {
-    /// The address; as IP/LEN if it lies in another network, and your router sends it to the machines
+    /// The address; as IP/32 if it lies in another network, and your router sends it to the machines
     address: String,
     /// Wait until no other machine answers for the address, and take it then [default: 10m]
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "10m",

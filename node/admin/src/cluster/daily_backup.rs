@@ -1,5 +1,5 @@
 //! One backup a day into a directory of this machine. Every node makes its own, so the backup does not end with a machine.
-//! The passphrase is the cluster's, unless the node file names a file with another.
+//! The passphrase is the cluster's. While the cluster has none, the node file may name a file with a passphrase.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -89,12 +89,12 @@ impl DailyBackup {
     }
 
     async fn passphrase(&self) -> Result<String, String> {
-        if let Some(path) = self.passphrase_file.clone() {
+        let view = self.context.view();
+        if let Some(path) = self.passphrase_file.clone().filter(|_| view.state.settings.sealed_backup_passphrase.is_empty()) {
             let read =
                 move || text_file::read_passphrase(&path).map_err(|error| format!("{}: {error}", path.display()));
             return run_blocking(read).await;
         }
-        let view = self.context.view();
         let name = SecretName::BackupPassphrase {};
         let opened = self.context.data_key.open(&name.context(), &view.state.settings.sealed_backup_passphrase);
         String::from_utf8(opened.map_err(|error| error.to_string())?).map_err(|error| error.to_string())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use posthouse_client::advice;
 use posthouse_client::virtual_ips::{parse, served_in};
 use posthouse_policy::advice::{Warning, command};
-use posthouse_policy::state::{Change, InvalidVirtualIp, VIRTUAL_IPS_MAX, VirtualIp, VirtualIpChange};
+use posthouse_policy::state::{Change, InvalidVirtualIp, Settings, VIRTUAL_IPS_MAX, VirtualIp, VirtualIpChange};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use tokio::time::{Instant, sleep};
@@ -33,7 +33,10 @@ pub(crate) async fn change(
     request: v1::ChangeVirtualIpsRequest,
 ) -> Result<v1::WriteReply, Status> {
     let options = request.options.clone().unwrap_or_default();
-    let change = parsed(&request, &all_fronts(context))?;
+    let mut change = parsed(&request, &all_fronts(context))?;
+    if request.running.is_none() {
+        first_list_must_be_known(&context.view().state.settings, &change, &all_fronts(context))?;
+    }
     let before = context.view().state.settings.served_addresses.clone().unwrap_or_else(|| change.running.clone());
     let is_new = |new: &&VirtualIp| before.iter().all(|old| old.address != new.address);
     let new: Vec<VirtualIp> = change.add.iter().filter(is_new).copied().collect();
@@ -46,12 +49,11 @@ pub(crate) async fn change(
         for address in &change.remove {
             must_be_given_up(*address, &all_fronts(context))?;
         }
-        for vip in &new {
-            let findings = ask_machines(context, vip).await?;
-            warnings.extend(must_be_free(vip.address, &findings)?);
+        for vip in change.add.iter_mut().filter(|vip| new.contains(vip)) {
+            warnings.extend(must_be_takeable(context, vip).await?);
         }
     }
-    warnings.extend(silent_fronts(&all_fronts(context)));
+    warnings.extend(silent_fronts(&all_fronts(context), !change.remove.is_empty()));
 
     let mut reply =
         write(context, actor, Some(options.clone()), Change::ChangeVirtualIps(change.clone()), warnings).await?;
@@ -79,6 +81,10 @@ fn machine_of(front: &v1::Front) -> Option<&v1::MachineAddresses> {
     front.report.as_ref()?.machine.as_ref()
 }
 
+fn has_keepalived(front: &v1::Front) -> bool {
+    front.report.as_ref().is_some_and(v1::FrontReport::has_keepalived)
+}
+
 fn follows(front: &v1::Front) -> bool {
     machine_of(front).is_some_and(|machine| machine.follows)
 }
@@ -87,8 +93,9 @@ fn parsed(request: &v1::ChangeVirtualIpsRequest, fronts: &[v1::Front]) -> Result
     let wrong = |text: &str, error: InvalidVirtualIp| {
         invalid(code::VIRTUAL_IP_INVALID, format!("\"{text}\" cannot be a virtual IP"), error, "correct the address")
     };
+    let named = request.running.as_ref().map_or(&[][..], |running| &running.addresses);
     let read = |one: &v1::ServedAddress| served_in(one).map_err(|error| wrong(&one.address, error));
-    if [request.add.len(), request.remove.len(), request.running.len()].into_iter().any(|count| count > VIRTUAL_IPS_MAX)
+    if [request.add.len(), request.remove.len(), named.len()].into_iter().any(|count| count > VIRTUAL_IPS_MAX)
     {
         let cause = format!("a cluster has at most {VIRTUAL_IPS_MAX} virtual IPs");
         return Err(reject(code::VIRTUAL_IP_INVALID, "there are too many addresses", cause));
@@ -104,18 +111,35 @@ fn parsed(request: &v1::ChangeVirtualIpsRequest, fronts: &[v1::Front]) -> Result
         ));
     }
 
-    let mut running: Vec<VirtualIp> = request.running.iter().map(read).collect::<Result<_, _>>()?;
-    let reported = fronts.iter().filter_map(machine_of).flat_map(|machine| &machine.served);
+    let mut running: Vec<VirtualIp> = named.iter().map(read).collect::<Result<_, _>>()?;
+    // The file of a stopped keepalived may be old.
+    let is_any_running = fronts.iter().any(has_keepalived);
+    let current = fronts.iter().filter(|front| has_keepalived(front) || !is_any_running);
+    let reported = current.filter_map(machine_of).flat_map(|machine| &machine.served);
     running.extend(reported.filter_map(|one| served_in(one).ok()));
     let mut seen = BTreeSet::new();
     running.retain(|vip| vip.router_id != 0 && seen.insert(vip.address));
     Ok(VirtualIpChange { running, add, remove })
 }
 
+/// The machines would give up each address that the first list lacks. A node that has just started has no reports yet.
+fn first_list_must_be_known(settings: &Settings, change: &VirtualIpChange, fronts: &[v1::Front]) -> Result<(), Status> {
+    let is_unknown = |front: &v1::Front| front.report.is_none() || has_keepalived(front) && machine_of(front).is_none();
+    let has_sources = settings.served_addresses.is_some() || !change.running.is_empty();
+    if has_sources || settings.virtual_addresses.is_empty() || !fronts.iter().any(is_unknown) {
+        return Ok(());
+    }
+    let cause = "no front has reported the file of its keepalived: the node has just started, or posthouse-peers does not run";
+    Err(reject("PH-VIP-004", "it is not known which addresses the machines serve", cause))
+}
+
 /// Refuses while a machine that does not follow the cluster would keep the address.
 fn must_be_given_up(address: IpAddr, fronts: &[v1::Front]) -> Result<(), Status> {
     let found = fronts::reported(address, fronts);
-    let has_it = |front: &&v1::Front| found.fronts.contains(&front.name) || found.served_by.contains(&front.name);
+    let has_it = |front: &&v1::Front| {
+        let may_have_it = has_keepalived(front) && machine_of(front).is_none();
+        may_have_it || found.fronts.contains(&front.name) || found.served_by.contains(&front.name)
+    };
     let keeping: Vec<&str> =
         fronts.iter().filter(has_it).filter(|front| !follows(front)).map(|front| front.name.as_str()).collect();
     if keeping.is_empty() {
@@ -125,7 +149,26 @@ fn must_be_given_up(address: IpAddr, fronts: &[v1::Front]) -> Result<(), Status>
         "keepalived of {} does not follow the cluster: its file is edited, or the service posthouse-peers does not run",
         listed(&keeping)
     );
-    Err(reject("PH-VIP-004", format!("{address} would stay up"), cause))
+    Err(reject("PH-VIP-004", format!("{address} could stay up"), cause))
+}
+
+/// Drops the prefix length of an address in a network of any machine, because the others would take it on a wrong card.
+async fn must_be_takeable(context: &Context, vip: &mut VirtualIp) -> Result<Vec<Warning>, Status> {
+    let plain = VirtualIp { prefix_length: None, ..*vip };
+    let findings = ask_machines(context, &plain).await?;
+    let is_routed = !findings.is_empty() && findings.iter().all(|(_, finding)| finding.is_in_other_network);
+    let Some(length) = vip.prefix_length.filter(|_| is_routed) else {
+        *vip = plain;
+        return must_be_free(vip.address, &findings);
+    };
+
+    let single = if vip.address.is_ipv4() { 32 } else { 128 };
+    if length != single {
+        let cause = "the machines have no other address in that network, so mail to it would leave from the virtual IP";
+        let fix = command!("posthousectl vip add", format!("{}/{single}", vip.address)).to_string();
+        return Err(invalid(code::VIRTUAL_IP_INVALID, format!("{vip} cannot be a virtual IP"), cause, &fix));
+    }
+    must_be_free(vip.address, &ask_machines(context, vip).await?)
 }
 
 /// What each machine that follows the cluster finds, with the name of its front.
@@ -185,10 +228,11 @@ fn must_be_free(address: IpAddr, findings: &[(String, v1::AddressFinding)]) -> R
     Ok(unable.into_iter().map(warning).collect())
 }
 
-fn silent_fronts(fronts: &[v1::Front]) -> Option<Warning> {
+fn silent_fronts(fronts: &[v1::Front], removes: bool) -> Option<Warning> {
     let silent: Vec<&str> =
         fronts.iter().filter(|front| front.report.is_none()).map(|front| front.name.as_str()).collect();
-    let text = format!("{} does not report, and follows when it is back", listed(&silent));
+    let meanwhile = if removes { "; if its machine runs, it may hold a removed address until then" } else { "" };
+    let text = format!("{} does not report, and follows when it is back{meanwhile}", listed(&silent));
     (!silent.is_empty()).then(|| Warning::remark(text))
 }
 
@@ -221,8 +265,7 @@ async fn await_machines(context: &Context, added: &[IpAddr], removed: &[IpAddr])
         let mut following = all_fronts(context);
         following.retain(follows);
         // A machine whose keepalived is stopped only changes its file.
-        let is_running =
-            following.iter().filter_map(|front| front.report.as_ref()).any(v1::FrontReport::has_keepalived);
+        let is_running = following.iter().any(has_keepalived);
         let down =
             added.iter().filter(|address| is_running && fronts::reported(**address, &following).fronts.is_empty());
         let up = removed.iter().filter(|address| !fronts::reported(**address, &following).served_by.is_empty());
@@ -255,6 +298,21 @@ mod tests {
             Ok(warnings) => format!("{} warnings", warnings.len()),
             Err(status) => carried(&status).map(|problem| problem.code).unwrap_or_default(),
         }
+    }
+
+    #[test]
+    fn a_machine_that_may_differ_stops_the_change() {
+        let address: IpAddr = [10, 20, 0, 40].into();
+        let front = |report| v1::Front { report, ..Default::default() };
+        let by_hand = front(Some(v1::FrontReport { has_keepalived: Some(true), ..Default::default() }));
+        let without_keepalived = front(Some(v1::FrontReport::default()));
+        let settings = Settings { virtual_addresses: vec![address], ..Settings::default() };
+        let results = [by_hand, front(None), without_keepalived].map(|front| {
+            let fronts = [front];
+            let is_known = first_list_must_be_known(&settings, &VirtualIpChange::default(), &fronts).is_ok();
+            (is_known, must_be_given_up(address, &fronts).is_ok())
+        });
+        assert_eq!(results, [(false, false), (false, true), (true, true)]);
     }
 
     #[test]

@@ -99,9 +99,9 @@ impl Wish<'_> {
         let request = v1::ChangeVirtualIpsRequest {
             add: add.iter().map(served_out).collect(),
             remove: remove.iter().map(ToString::to_string).collect(),
-            // No machine may follow yet, so setup has asked the network itself.
-            force: true,
-            running: self.running.iter().map(served_out).collect(),
+            // No machine may follow yet, so setup has asked the network itself. Only the cluster can judge a removal.
+            force: remove.is_empty(),
+            running: Some(v1::ServedAddresses { addresses: self.running.iter().map(served_out).collect() }),
             options: options(),
         };
         let reply = node.admin.send(rpc::ChangeVirtualIps, &request).await?;
@@ -135,7 +135,7 @@ impl Wish<'_> {
         let wanted = self.of_machine(self.args.virtual_router_id.or(present_id).unwrap_or(default_id));
         let as_set = |vips: &[VirtualIp]| vips.iter().map(|vip| (vip.address, vip.router_id)).collect::<BTreeSet<_>>();
         if self.is_live && !self.running.is_empty() {
-            if self.dropped.is_empty()
+            if self.running.iter().all(|vip| !self.dropped.contains(&vip.address))
                 && (self.args.vip.is_empty() || as_set(&wanted).is_subset(&as_set(&self.running)))
             {
                 return Ok(self.running.clone());

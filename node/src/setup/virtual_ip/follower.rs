@@ -25,7 +25,7 @@ use crate::setup::system::{self, KEEPALIVED_UNIT};
 
 /// How often a holder asks whether another machine answers for its addresses.
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
-/// For all machines to take one step of [`regroup`]. They learn of a change within a second of each other.
+/// For all machines to take one step of [`regroup`]. They learn of a change within two seconds of each other.
 const STEP_WAIT: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
@@ -36,6 +36,8 @@ pub(in crate::setup) struct AddressFollower {
     known: Option<(Inputs, Surroundings)>,
     answers: Vec<AddressFinding>,
     watched: Vec<AddressFinding>,
+    /// The addresses for which another machine has answered at the last look.
+    suspected: Vec<IpAddr>,
     watched_at: Option<Instant>,
 }
 
@@ -152,15 +154,16 @@ impl AddressFollower {
             return;
         }
 
-        let findings = held.into_iter().map(async |held| {
-            // After a move of the address, the former holder answers for a moment.
-            let mut other_macs = other_machines(held).await;
-            if !other_macs.is_empty() {
-                other_macs = other_machines(held).await;
-            }
-            AddressFinding { address: held.address.to_string(), other_macs, ..AddressFinding::default() }
-        });
-        self.watched = join_all(findings).await;
+        let answers = join_all(held.into_iter().map(async |held| (held.address, other_machines(held).await))).await;
+        // After a move of the address, the former holder answers for a moment. So only a second answer counts.
+        let again = answers.iter().filter(|(address, _)| self.suspected.contains(address));
+        let finding = |(address, macs): &(IpAddr, Vec<String>)| AddressFinding {
+            address: address.to_string(),
+            other_macs: macs.clone(),
+            ..AddressFinding::default()
+        };
+        self.watched = again.map(finding).collect();
+        self.suspected = answers.into_iter().filter(|(_, macs)| !macs.is_empty()).map(|(address, _)| address).collect();
         self.watched_at = Some(Instant::now());
     }
 }
@@ -170,13 +173,13 @@ async fn other_machines(held: &HeldAddress) -> Vec<String> {
 }
 
 /// The last list may have an address that the cluster has given to another machine since. So this machine stays out of a
-/// group for as long as others answer for its addresses.
+/// group for as long as another machine answers for any of its addresses.
 async fn without_taken(groups: Vec<Group>, local: &[IpAddr]) -> Vec<Group> {
     let kept = groups.into_iter().map(async |group| {
         let is_taken =
             async |held: &HeldAddress| !local.contains(&held.address) && !other_machines(held).await.is_empty();
         let taken = join_all(group.addresses.iter().map(is_taken)).await;
-        taken.contains(&false).then_some(group)
+        (!taken.contains(&true)).then_some(group)
     });
     join_all(kept).await.into_iter().flatten().collect()
 }

@@ -11,6 +11,7 @@ use posthouse_client::virtual_ips;
 use posthouse_policy::advice::command;
 use posthouse_runtime::interfaces::LocalAddress;
 
+use crate::setup::checks;
 use crate::setup::error::{Obstacle, Result};
 use crate::setup::files::{self, Author, FRONT_FILE, KEEPALIVED_DROP_IN, KEEPALIVED_FILE, PEER_LIST};
 use crate::setup::machine::{Machine, any_address, front_config};
@@ -41,12 +42,28 @@ fn groups_in(text: &str) -> Vec<Group> {
             Some(HeldAddress { address: vip.address, prefix_length, interface: card.or_else(|| value("interface"))? })
         };
         let id = value("virtual_router_id")?.parse().ok()?;
-        Some(Group { id, addresses: files::words(instance).filter_map(held).collect() })
+        Some(Group { id, addresses: address_lines(instance).filter_map(held).collect() })
     };
     text.split("vrrp_instance").filter(|instance| files::includes_peer_list(instance)).filter_map(group).collect()
 }
 
+/// The lines in the blocks `virtual_ipaddress` and `virtual_ipaddress_excluded`. Routes and rules begin with addresses too.
+fn address_lines(instance: &str) -> impl Iterator<Item = Vec<&str>> {
+    let blocks = instance.split("virtual_ipaddress").skip(1);
+    blocks.filter_map(|block| Some(block.split_once('{')?.1.split_once('}')?.0)).flat_map(files::words)
+}
+
+/// The card over which keepalived advertises now. All machines must keep it: 0.5.0 has used the card of `--interface`.
+pub(super) fn present_card() -> Result<Option<String>> {
+    let text = files::read(KEEPALIVED_FILE)?.unwrap_or_default();
+    let instance = text.split("vrrp_instance").find(|instance| files::includes_peer_list(instance)).unwrap_or_default();
+    let card = files::words(instance).find(|words| words[0] == "interface").and_then(|words| words.get(1).copied());
+    let local = checks::addresses()?;
+    Ok(card.filter(|card| local.iter().any(|local| local.interface == *card)).map(str::to_owned))
+}
+
 /// Writes the files that setup owns. Returns whether keepalived's file has changed, so that it must be reloaded.
+/// `own` is the machine's address, with the card for the advertisements unless the file has a card.
 pub(in crate::setup) async fn write(own: &LocalAddress, groups: &[Group]) -> Result<bool> {
     if files::write_own(KEEPALIVED_DROP_IN, &drop_in(WRITER, groups))? {
         reload_units().await?;
@@ -58,7 +75,7 @@ pub(in crate::setup) async fn write(own: &LocalAddress, groups: &[Group]) -> Res
         own_address: own.network.addr(),
         http: front.http,
         peers: &format!("    include {PEER_LIST}\n"),
-        interface: &own.interface,
+        interface: present_card()?.as_ref().unwrap_or(&own.interface),
         groups,
         // One file for containers and virtual machines, so that each reload is the reload that the tests make.
         process: None,
@@ -137,7 +154,8 @@ mod tests {
                 script_user: "nobody",
                 curl: CURL,
             });
-            assert_eq!(groups_in(&text), groups);
+            let with_route = text.replace("    track_script", "    virtual_routes {\n10.9.0.1/32 via 10.20.0.1\n}\n    track_script");
+            assert_eq!(groups_in(&with_route), groups);
         }
     }
 }

@@ -14,7 +14,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use posthouse_client::keepalived::Group;
-use posthouse_policy::state::VirtualIp;
+use posthouse_policy::state::{Feature, VirtualIp};
+use posthouse_policy::advice::command;
 use posthouse_proto::v1;
 use posthouse_runtime::shutdown::run_blocking;
 use tokio::time::Instant;
@@ -43,7 +44,10 @@ const ELECTION_WAIT: Duration = Duration::from_secs(3);
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn set_up(plan: &mut Plan, args: &SetupArgs, node: &mut Process, report: &Report) -> Result<()> {
-    if plan.machine.virtual_ips.is_none() {
+    if args.vip.is_empty() && !plan.machine.has_no_virtual_ip() {
+        take_cluster_changes(&mut plan.machine, node).await?;
+    }
+    if plan.is_choice_deferred {
         plan.choose_virtual_ips(args, None).await?;
         checks::programs(!plan.machine.has_no_virtual_ip())?;
         plan.machine.save()?;
@@ -52,11 +56,14 @@ pub(super) async fn set_up(plan: &mut Plan, args: &SetupArgs, node: &mut Process
     if machine.has_no_virtual_ip() {
         return Ok(());
     }
-    let surroundings = Surroundings::read(machine.address, machine.interface(), Vec::new()).await?;
+    let mut surroundings = Surroundings::read(machine.address, machine.interface(), Vec::new()).await?;
     let present = keepalived::present()?;
     let was_active = system::is_active(KEEPALIVED_UNIT).await;
 
     let (fronts, received) = find_holder(machine, &surroundings, node, was_active, report).await?;
+    if let Some(advertisement) = &received {
+        surroundings.own.interface.clone_from(&advertisement.interface);
+    }
     let running = match &received {
         Some(advertisement) => advertised(advertisement, machine, &surroundings, &present),
         None => surroundings.served(&present),
@@ -86,6 +93,25 @@ pub(super) async fn set_up(plan: &mut Plan, args: &SetupArgs, node: &mut Process
     }
     for vip in plan.machine.vips() {
         verify_holder(&plan.machine, vip, node, report).await?;
+    }
+    Ok(())
+}
+
+/// The cluster may have changed its addresses while keepalived was not running here. Before feature level 6 only the setting
+/// tells that.
+async fn take_cluster_changes(machine: &mut Machine, node: &mut Process) -> Result<()> {
+    let has_list = node.served().await?.is_some();
+    let of_cluster = node.virtual_ips().await?;
+    let may_have_list = Feature::ServedAddresses.is_in(node.status().await?.level);
+    if system::is_active(KEEPALIVED_UNIT).await || !has_list && (may_have_list || of_cluster.is_empty()) {
+        return Ok(());
+    }
+
+    let surroundings = Surroundings::read(machine.address, machine.interface(), Vec::new()).await?;
+    let placed: Vec<_> = of_cluster.iter().filter_map(|vip| surroundings.place(vip).ok()).collect();
+    let is_outdated = has_list || machine.vips().iter().any(|own| of_cluster.iter().all(|vip| vip.address != *own));
+    if let Some(vips) = machine.virtual_ips.as_mut().filter(|_| is_outdated) {
+        vips.networks = choice::networks(&placed);
     }
     Ok(())
 }
@@ -159,7 +185,11 @@ async fn must_be_free(machine: &Machine, surroundings: &Surroundings, fronts: &[
     let mut vips = of_record(machine, surroundings, 0);
     vips.retain(|vip| holders(fronts, vip.address).is_empty());
     for held in vips.iter().filter_map(|vip| surroundings.place(vip).ok()) {
-        choice::must_be_free(&held, "it is no running front of this cluster: switch it off, or add --no-vip").await?;
+        let fix = format!(
+            "it is no running front of this cluster. Switch it off, or add --no-vip; or leave the address to it:\n{}",
+            command!("sudo posthousectl vip remove", held.address, "--force")
+        );
+        choice::must_be_free(&held, &fix).await?;
     }
     Ok(())
 }
@@ -244,8 +274,13 @@ async fn receive_from_holder(
     let held = advertised.find_map(|vip| Some((vip, holders(fronts, vip).into_iter().find(is_other)?)));
     let Some((vip, holder)) = held else { return Ok(None) };
 
-    let interface = interface.to_owned();
-    let cause = match run_blocking(move || vrrp::receive(vip, &interface, ADVERTISEMENT_TIMEOUT)).await {
+    let cards = match keepalived::present_card()? {
+        Some(card) => vec![card],
+        // Machines of 0.5.0 advertise over the card of `--interface`.
+        None => [interface].into_iter().chain(machine.interface().filter(|named| *named != interface)).map(str::to_owned).collect(),
+    };
+    let receive = move || cards.iter().find_map(|card| vrrp::receive(vip, card, ADVERTISEMENT_TIMEOUT).transpose()).transpose();
+    let cause = match run_blocking(receive).await {
         Ok(Some(group)) => {
             report.verified(format!("VRRP from {} arrives here", holder.name));
             return Ok(Some(group));

@@ -14,6 +14,8 @@ const READ_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Advertisement {
+    /// The card on which it has arrived.
+    pub interface: String,
     pub id: u8,
     pub addresses: BTreeSet<IpAddr>,
 }
@@ -27,7 +29,7 @@ pub(super) fn receive(vip: IpAddr, interface: &str, limit: Duration) -> io::Resu
     let began = Instant::now();
     let mut packet = [0; 1500];
     while began.elapsed() < limit {
-        match socket.read(&mut packet).map(|length| parse(&packet[..length], vip.is_ipv4())) {
+        match socket.read(&mut packet).map(|length| parse(&packet[..length], vip.is_ipv4(), interface)) {
             Ok(Some(group)) if group.addresses.contains(&vip) => return Ok(Some(group)),
             Err(error) if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Err(error),
             Ok(_) | Err(_) => {}
@@ -36,7 +38,7 @@ pub(super) fn receive(vip: IpAddr, interface: &str, limit: Duration) -> io::Resu
     Ok(None)
 }
 
-fn parse(packet: &[u8], is_ipv4: bool) -> Option<Advertisement> {
+fn parse(packet: &[u8], is_ipv4: bool, interface: &str) -> Option<Advertisement> {
     // raw(7): only IPv4 packets come with their IP header.
     let ip_header = if is_ipv4 { usize::from(packet.first()? & 0x0f) * 4 } else { 0 };
     let ([_, id, _, count, ..], rest) = packet.get(ip_header..)?.split_first_chunk::<HEADER_BYTES>()?;
@@ -46,5 +48,5 @@ fn parse(packet: &[u8], is_ipv4: bool) -> Option<Advertisement> {
     } else {
         rest.as_chunks::<16>().0.iter().take(count).copied().map(IpAddr::from).collect()
     };
-    Some(Advertisement { id: *id, addresses })
+    Some(Advertisement { interface: interface.to_owned(), id: *id, addresses })
 }

@@ -124,7 +124,7 @@ fn each_address_lies_on_the_card_of_its_network(site: &Site) {
         ))
     };
     add_card(n1, 21);
-    let said = n1.run("posthousectl vip add 192.168.50.40");
+    let said = n1.run("posthousectl vip add 192.168.50.40/24");
     assert!(said.contains("front-n2 cannot take 192.168.50.40"), "{said}");
     n1.run("ip address show dev ens224 | grep 192.168.50.40/24");
     n1.until("{ posthousectl status || true; } | grep 'only front-n1 can have 192.168.50.40'");
@@ -135,6 +135,12 @@ fn each_address_lies_on_the_card_of_its_network(site: &Site) {
     let outcome = site.lab.at(OFFICE, || Device::new("192.168.50.5", target).send("second-card", "a@corp.example"));
     assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
     n1.run("posthousectl vip remove 192.168.50.40 --yes");
+
+    assert!(n1.fails("posthousectl vip add 10.99.0.5/24").contains("vip add 10.99.0.5/32"));
+    n1.run("posthousectl vip add 10.99.0.5/32");
+    at_office(site, "ip route add 10.99.0.5/32 dev ens192");
+    site.wait_for_port("10.99.0.5", 25);
+    n1.run("posthousectl vip remove 10.99.0.5 --yes");
 }
 
 fn no_mail_leaves_from_a_virtual_ip(site: &Site) {
