@@ -86,7 +86,8 @@ pub(super) fn forbidden(ip: IpAddr) -> Option<&'static str> {
 }
 
 /// The address from which this machine connects to `addr`. No packet is sent.
-pub(crate) fn own_ip(addr: SocketAddr) -> Option<IpAddr> {
+#[must_use]
+pub fn own_ip(addr: SocketAddr) -> Option<IpAddr> {
     let any = if addr.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(addr).ok()?;

@@ -38,7 +38,7 @@ pub use connections::health::NextHopHealth;
 pub use connections::send_log::{LoggedSession, SendEvent, WriteSendLog};
 pub use connections::tls::TlsConfigs;
 pub use dns::{Dns, DnsFailure, DnsSettings, MailServers};
-pub use forbidden::ClusterAddresses;
+pub use forbidden::{ClusterAddresses, own_ip};
 pub use ldap::{Depth, LdapConnection, LdapEntry, LdapError, ldap_escape};
 pub use learned::{Learned, LearnedRefusal};
 pub use oauth::{KeptToken, RefreshTokens, Tokens};

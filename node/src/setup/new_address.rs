@@ -60,7 +60,8 @@ pub(super) async fn rewrite_files(machine: &Machine, report: &Report) -> Result<
         system::systemctl("stop", unit).await?;
     }
     let peers = peers::listed_fronts(&files::read(PEER_LIST)?.unwrap_or_default());
-    let peers: Vec<String> = peers.iter().filter(|peer| peer.is_ipv4() == machine.address.is_ipv4()).map(ToString::to_string).collect();
+    let peers: Vec<String> =
+        peers.iter().filter(|peer| peer.is_ipv4() == machine.address.is_ipv4()).map(ToString::to_string).collect();
     files::write(PEER_LIST, &unicast(machine.address, &peers))?;
     files::write_own(NODE_FILE, &machine.node_file())?;
     // Last, because the next run takes the machine's address from this file.

@@ -90,7 +90,9 @@ impl DailyBackup {
 
     async fn passphrase(&self) -> Result<String, String> {
         let view = self.context.view();
-        if let Some(path) = self.passphrase_file.clone().filter(|_| view.state.settings.sealed_backup_passphrase.is_empty()) {
+        if let Some(path) =
+            self.passphrase_file.clone().filter(|_| view.state.settings.sealed_backup_passphrase.is_empty())
+        {
             let read =
                 move || text_file::read_passphrase(&path).map_err(|error| format!("{}: {error}", path.display()));
             return run_blocking(read).await;

@@ -95,8 +95,7 @@ fn parsed(request: &v1::ChangeVirtualIpsRequest, fronts: &[v1::Front]) -> Result
     };
     let named = request.running.as_ref().map_or(&[][..], |running| &running.addresses);
     let read = |one: &v1::ServedAddress| served_in(one).map_err(|error| wrong(&one.address, error));
-    if [request.add.len(), request.remove.len(), named.len()].into_iter().any(|count| count > VIRTUAL_IPS_MAX)
-    {
+    if [request.add.len(), request.remove.len(), named.len()].into_iter().any(|count| count > VIRTUAL_IPS_MAX) {
         let cause = format!("a cluster has at most {VIRTUAL_IPS_MAX} virtual IPs");
         return Err(reject(code::VIRTUAL_IP_INVALID, "there are too many addresses", cause));
     }
@@ -129,7 +128,8 @@ fn first_list_must_be_known(settings: &Settings, change: &VirtualIpChange, front
     if has_sources || settings.virtual_addresses.is_empty() || !fronts.iter().any(is_unknown) {
         return Ok(());
     }
-    let cause = "no front has reported the file of its keepalived: the node has just started, or posthouse-peers does not run";
+    let cause =
+        "no front has reported the file of its keepalived: the node has just started, or posthouse-peers does not run";
     Err(reject("PH-VIP-004", "it is not known which addresses the machines serve", cause))
 }
 

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use posthouse_client::advice::warning_out;
 use posthouse_core::queue::{RouteTest, TestDepth};
 use posthouse_outbound::ConnectStage;
+use posthouse_outbound::own_ip;
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::route::{MessageFacts, OAuthGrant, SendConnector, SmartHost};
 use posthouse_policy::state::{ClusterState, Member};
@@ -189,6 +190,7 @@ pub(super) fn result(context: &Context, route: &SendConnector, domain: &Domain, 
         ok: tested.deliverable,
         detail: if tested.deliverable { &tested.connected } else { &tested.cause }.clone(),
         failed_at: if tested.refuses_ehlo { TestStage::Ehlo } else { stage }.into(),
+        source_address: tested.connected_to.and_then(own_ip).map(|own| own.to_string()).unwrap_or_default(),
     }
 }
 
@@ -226,9 +228,12 @@ pub(super) fn nodes_to_allow(
     results: &[v1::TestResult],
 ) -> Option<Warning> {
     let refused = results.iter().filter(|result| result.failed_at() == TestStage::Recipient);
-    let members = refused.filter_map(|result| state.member_named(&result.node));
-    let mut addresses: Vec<String> =
-        members.filter_map(|member| Some(host_and_port(&member.rpc_address)?.0.to_owned())).collect();
+    // A node of 0.5.0 does not name its address.
+    let source = |result: &v1::TestResult| match result.source_address.as_str() {
+        "" => Some(host_and_port(&state.member_named(&result.node)?.rpc_address)?.0.to_owned()),
+        used => Some(used.to_owned()),
+    };
+    let mut addresses: Vec<String> = refused.filter_map(source).collect();
     if addresses.is_empty() || route.mx || route.auth.is_some() {
         return None;
     }

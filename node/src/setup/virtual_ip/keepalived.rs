@@ -154,7 +154,8 @@ mod tests {
                 script_user: "nobody",
                 curl: CURL,
             });
-            let with_route = text.replace("    track_script", "    virtual_routes {\n10.9.0.1/32 via 10.20.0.1\n}\n    track_script");
+            let with_route = text
+                .replace("    track_script", "    virtual_routes {\n10.9.0.1/32 via 10.20.0.1\n}\n    track_script");
             assert_eq!(groups_in(&with_route), groups);
         }
     }

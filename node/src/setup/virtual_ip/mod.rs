@@ -14,8 +14,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use posthouse_client::keepalived::Group;
-use posthouse_policy::state::{Feature, VirtualIp};
 use posthouse_policy::advice::command;
+use posthouse_policy::state::{Feature, VirtualIp};
 use posthouse_proto::v1;
 use posthouse_runtime::shutdown::run_blocking;
 use tokio::time::Instant;
@@ -277,9 +277,14 @@ async fn receive_from_holder(
     let cards = match keepalived::present_card()? {
         Some(card) => vec![card],
         // Machines of 0.5.0 advertise over the card of `--interface`.
-        None => [interface].into_iter().chain(machine.interface().filter(|named| *named != interface)).map(str::to_owned).collect(),
+        None => [interface]
+            .into_iter()
+            .chain(machine.interface().filter(|named| *named != interface))
+            .map(str::to_owned)
+            .collect(),
     };
-    let receive = move || cards.iter().find_map(|card| vrrp::receive(vip, card, ADVERTISEMENT_TIMEOUT).transpose()).transpose();
+    let receive =
+        move || cards.iter().find_map(|card| vrrp::receive(vip, card, ADVERTISEMENT_TIMEOUT).transpose()).transpose();
     let cause = match run_blocking(receive).await {
         Ok(Some(group)) => {
             report.verified(format!("VRRP from {} arrives here", holder.name));

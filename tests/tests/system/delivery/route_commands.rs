@@ -128,6 +128,14 @@ fn a_test_asks_each_node_for_the_recipient(cluster: &mut TestCluster) {
     });
     let add = format!("route add relayed.example --to {}", host.addr);
     cluster.ctl.says(&format!("{add} --test=denied@relayed.example"), 1, &["5.7.54", "let the smart host relay for"]);
+    let by_ipv6 = ScriptedHost::start("[::1]:0".parse().unwrap(), |command| {
+        command.starts_with("RCPT").then_some("550 5.7.54 No")
+    });
+    cluster.ctl.says(
+        &format!("route add six.example --to {} --test=a@six.example", by_ipv6.addr),
+        1,
+        &["relay for ::1,"],
+    );
     cluster.ctl.says(&add, 0, &[]);
     cluster.wait_healthy();
 
