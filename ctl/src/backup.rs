@@ -155,7 +155,8 @@ async fn daily(args: DailyArgs, console: &Console) -> Result<Exit, Failure> {
 
 async fn save(path: &Path, request: &CreateBackupRequest, console: &Console) -> Result<BackupHeader, Failure> {
     let mut client = console.client().await?;
-    let mut output = output::file::create_secret(path).map_err(|error| unusable(path, &error.to_string()))?;
+    let mut output = output::file::create_secret(path)
+        .map_err(|error| unusable(path, &error.to_string()).with_fix("name a new file in a directory that exists"))?;
     let made = client.read(rpc::CreateBackup, request).await;
     let written = made.and_then(|reply| {
         // What is written must also open, if its passphrase is known.

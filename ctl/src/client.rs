@@ -302,6 +302,12 @@ impl Client {
         let members: Vec<String> =
             status.members.iter().map(|member| member.address.clone()).filter(|address| !address.is_empty()).collect();
         if !members.is_empty() {
+            // An address that a member has given up would be tried first by each command, until its timeout.
+            next.endpoints.retain(|endpoint| members.contains(endpoint) || !known.members.contains(endpoint));
+            if next.endpoints.is_empty() {
+                let answering = status.members.iter().filter(|member| member.name == status.answered_by);
+                next.endpoints = answering.map(|member| member.address.clone()).collect();
+            }
             next.members = members;
         }
         if !status.ca_pem.is_empty() && status.ca_pem != known.ca && !known.ca.is_empty() {

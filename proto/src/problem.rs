@@ -359,8 +359,8 @@ pub const ALL: &[ProblemCode] = &[
         "PH-BACKUP-004",
         Exit::NotFound,
         "The node has no daily backup.",
-        "The daily backup is off, or the node has only just started.",
-        "posthousectl backup daily; if it is on already, see posthousectl status",
+        "The daily backup is off, or was set only seconds ago, or the node has only just started.",
+        "Run posthousectl backup daily. If you have, repeat this command in a minute; a failure is in posthousectl status.",
     ),
     row(
         "PH-CONN-001",

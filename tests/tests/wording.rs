@@ -58,6 +58,7 @@ const SEARCHES: &[(&str, &[&str])] = &[
             "node/storage/src/spool/write/large_body.rs",
         ],
     ),
+    ("the status of ufw and firewalld", &["node/src/setup/firewall.rs"]),
     ("codes of Active Directory", &["node/core/src/directory/schema.rs"]),
     ("words of HTTP and PEM", &["node/import/src/pem_file.rs", "node/admin/src/rights.rs"]),
     (

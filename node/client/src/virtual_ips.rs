@@ -25,9 +25,12 @@ pub fn served_out(served: &VirtualIp) -> ServedAddress {
     ServedAddress { address: served.to_string(), router_id: served.router_id.into() }
 }
 
-/// The result of the test from the other machines.
+/// What a device meets at the address, by the tests of the machines.
 #[must_use]
 pub fn outside_test(address: &VirtualAddress) -> String {
+    if !address.other_macs.is_empty() {
+        return format!("{} answers too", address.other_macs.join(", "));
+    }
     let closed: Vec<String> = address.closed_ports.iter().map(u32::to_string).collect();
     match (address.reached_from.is_empty(), closed.is_empty()) {
         (true, true) => "not tested".to_owned(),

@@ -118,8 +118,9 @@ impl Follower {
         let peers: Vec<String> = peers.iter().map(ToString::to_string).collect();
         let text = format!("{HEADER}{}", unicast(self.own, &peers));
         // A single machine of 0.5.0 multicasts, and the change to unicast pauses its address. So an upgrade does not make it.
+        let is_multicast = !before.is_empty() && files::words(before).next().is_none();
         let is_kept =
-            before == HEADER && peers.is_empty() && reply.served.is_none() && system::is_active(KEEPALIVED_UNIT).await;
+            is_multicast && peers.is_empty() && reply.served.is_none() && system::is_active(KEEPALIVED_UNIT).await;
         if text != before && !is_kept {
             reload::note()?;
             files::write(PEER_LIST, &text)?;

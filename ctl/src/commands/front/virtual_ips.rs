@@ -79,14 +79,13 @@ pub(crate) async fn run(command: VipCommand, console: &Console) -> Result<Exit, 
 async fn list(console: &Console) -> Result<Exit, Failure> {
     let addresses = console.client().await?.cluster_status().await?.virtual_addresses;
     console.out.list("vip-list", &json!({ "virtual_addresses": addresses }), "virtual_addresses", "address", || {
-        let mut rows = Rows::new(&["ADDRESS", "HOLDER", "FROM OUTSIDE", "SERVED BY", "+ALSO ANSWERS"]);
+        let mut rows = Rows::new(&["ADDRESS", "HOLDER", "FROM OUTSIDE", "SERVED BY"]);
         for one in &addresses {
             rows.push([
                 one.address.clone(),
                 or_dash(&one.fronts.join(", ")),
                 outside_test(one),
                 or_dash(&one.served_by.join(", ")),
-                or_dash(&one.other_macs.join(", ")),
             ]);
         }
         rows
@@ -113,9 +112,14 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
             Ok(reply) => break reply,
             Err(failure) => failure,
         };
-        let may_wait = wait_until_free.is_some_and(|limit| began.elapsed() < limit);
-        if failure.code() != code::VIRTUAL_IP_IN_USE || !may_wait {
+        let Some(limit) = wait_until_free.filter(|_| failure.code() == code::VIRTUAL_IP_IN_USE) else {
             return Err(failure);
+        };
+        if write.dry_run {
+            return Err(failure.with_fix("nothing else is in the way; without --dry-run, the command waits"));
+        }
+        if began.elapsed() >= limit {
+            return Err(failure.with_fix("the time of --wait-until-free has run out; repeat the command"));
         }
         if !is_announced {
             output::note(&format!("waiting until {address} is free: {}", failure.cause()));
@@ -138,8 +142,8 @@ async fn remove(args: RemoveArgs, console: &Console) -> Result<Exit, Failure> {
 
     let mut reply = client.write(rpc::ChangeVirtualIps, &request(true)).await?;
     if !write.dry_run {
-        console
-            .confirm(&format!("removing {address}"), "devices that send to this address no longer reach the cluster")?;
+        let consequences = ["devices that send to this address no longer reach the cluster".to_owned()];
+        console.confirm(&format!("removing {address}"), &[&consequences[..], &reply.warnings].concat().join("\n"))?;
         reply = client.write(rpc::ChangeVirtualIps, &request(false)).await?;
     }
     finish(console, &mut client, &write, reply, Deed::new("vip-remove", "virtual IP", &address, "removed")).await

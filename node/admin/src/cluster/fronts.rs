@@ -57,7 +57,10 @@ pub(crate) fn list(view: &StateView, reports: &FrontReports) -> Vec<v1::Front> {
 /// The list that the machines follow.
 pub(crate) fn served(view: &StateView) -> Option<v1::ServedAddresses> {
     let served = view.state.settings.served_addresses.as_ref()?;
-    Some(v1::ServedAddresses { addresses: served.iter().map(served_out).collect() })
+    Some(v1::ServedAddresses {
+        addresses: served.iter().map(served_out).collect(),
+        revision: view.state.settings.revision,
+    })
 }
 
 /// What the fronts report about each virtual IP.

@@ -53,6 +53,11 @@ pub(crate) async fn change(
             warnings.extend(must_be_takeable(context, vip).await?);
         }
     }
+    if change.add.is_empty() && !before.is_empty() && before.iter().all(|old| change.remove.contains(&old.address)) {
+        warnings.push(Warning::remark(
+            "no virtual IP is left: devices and browsers reach the cluster only at its machines' own addresses",
+        ));
+    }
     warnings.extend(silent_fronts(&all_fronts(context), !change.remove.is_empty()));
 
     let mut reply =
@@ -67,7 +72,7 @@ pub(crate) async fn change(
 
     let new: Vec<IpAddr> = new.iter().map(|vip| vip.address).collect();
     let mut warnings = address_names::address_warnings(&context.view().state, &new);
-    warnings.extend(await_machines(context, &new, &change.remove).await);
+    warnings.extend(await_machines(context, &new, &change.remove, reply.revision).await);
     let all = advice::of_change(&reply).into_iter().chain(warnings.iter().map(advice::warning_out));
     advice::set(&mut reply, all);
     Ok(reply)
@@ -258,8 +263,8 @@ async fn move_console(
     write(context, actor, Some(options), change, vec![]).await.map(drop)
 }
 
-/// Waits until a machine holds each added address, and none that follows has a removed address. Warns of the others.
-async fn await_machines(context: &Context, added: &[IpAddr], removed: &[IpAddr]) -> Vec<Warning> {
+/// Waits until a machine holds each added address, and all that follow have the list of `revision`. Warns of the others.
+async fn await_machines(context: &Context, added: &[IpAddr], removed: &[IpAddr], revision: u64) -> Vec<Warning> {
     let deadline = Instant::now() + FOLLOW_TIMEOUT;
     loop {
         let mut following = all_fronts(context);
@@ -268,10 +273,11 @@ async fn await_machines(context: &Context, added: &[IpAddr], removed: &[IpAddr])
         let is_running = following.iter().any(has_keepalived);
         let down =
             added.iter().filter(|address| is_running && fronts::reported(**address, &following).fronts.is_empty());
-        let up = removed.iter().filter(|address| !fronts::reported(**address, &following).served_by.is_empty());
+        let is_late = following.iter().filter_map(machine_of).any(|machine| machine.revision < revision);
+        let up = removed.iter().filter(|_| is_late);
         let late = down.map(|address| format!("no machine holds {address} yet"));
         let late: Vec<String> = late.chain(up.map(|address| format!("a machine may still have {address}"))).collect();
-        if late.is_empty() || Instant::now() >= deadline {
+        if late.is_empty() && !is_late || Instant::now() >= deadline {
             let log = || command!("sudo journalctl -e -u posthouse-peers -u keepalived");
             return late.into_iter().map(|text| Warning::remark(text).remedy("on the machines", log())).collect();
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::changes::shadow::forget_removed_members;
-use super::{AuditRecord, ClusterState, Member, Versioned};
+use super::{AuditRecord, ClusterState, Losses, Member, Versioned};
 use crate::route::{QueueAction, QueueRule, RuleFilter};
 use crate::state::Feature;
 
@@ -64,6 +64,10 @@ impl ClusterState {
     pub fn for_trial(mut self, revision: u64, at_ms: i64) -> Self {
         self.alerts = Arc::default();
         self.open_warnings = Arc::default();
+        // The nodes of the original have their messages.
+        if let Some(facts) = &mut self.facts {
+            Arc::make_mut(facts).losses = Losses::default();
+        }
         let settings = Arc::make_mut(&mut self.settings);
         settings.virtual_addresses.clear();
         settings.served_addresses = None;

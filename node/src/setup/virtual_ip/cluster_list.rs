@@ -101,7 +101,10 @@ impl Wish<'_> {
             remove: remove.iter().map(ToString::to_string).collect(),
             // No machine may follow yet, so setup has asked the network itself. Only the cluster can judge a removal.
             force: remove.is_empty(),
-            running: Some(v1::ServedAddresses { addresses: self.running.iter().map(served_out).collect() }),
+            running: Some(v1::ServedAddresses {
+                addresses: self.running.iter().map(served_out).collect(),
+                revision: 0,
+            }),
             options: options(),
         };
         let reply = node.admin.send(rpc::ChangeVirtualIps, &request).await?;

@@ -34,6 +34,10 @@ pub(in crate::setup) struct AddressFollower {
     is_confirmed: bool,
     /// Reading the surroundings starts programs, so they are kept while these values stay.
     known: Option<(Inputs, Surroundings)>,
+    /// The revision of the list in keepalived's file.
+    revision: u64,
+    /// The addresses that have left that file, and that the machine may still have.
+    leaving: Vec<IpAddr>,
     answers: Vec<AddressFinding>,
     watched: Vec<AddressFinding>,
     /// The addresses for which another machine has answered at the last look.
@@ -55,7 +59,10 @@ impl AddressFollower {
         let Some((_, surroundings)) = &self.known else { return Ok(None) };
         let takes_part = Machine::load()?.is_some_and(|machine| !machine.has_no_virtual_ip());
         let present = if takes_part { keepalived::present()? } else { Vec::new() };
+        let has_followed = !reload::is_noted()
+            && !checks::addresses()?.iter().any(|local| self.leaving.contains(&local.network.addr()));
         Ok(Some(MachineAddresses {
+            revision: if has_followed { self.revision } else { 0 },
             follows: takes_part && files::author(KEEPALIVED_FILE)? == Author::Setup,
             served: surroundings.served(&present).iter().map(served_out).collect(),
             findings: [&self.answers[..], &self.watched].concat(),
@@ -89,6 +96,10 @@ impl AddressFollower {
             if !(is_starting && system::is_active(KEEPALIVED_UNIT).await) {
                 keepalived::listen_on(&machine, &keepalived::addresses(&wanted)).await?;
                 change(&surroundings.own, &present, &wanted, &local).await?;
+                self.leaving.retain(|address| local.contains(address));
+                self.leaving.extend(keepalived::addresses(&present));
+                self.leaving.retain(|address| !keepalived::addresses(&wanted).contains(address));
+                self.revision = reply.served.as_ref().map_or(self.revision, |served| served.revision);
             }
         }
         self.answer(&reply.questions, &surroundings).await?;

@@ -60,6 +60,7 @@ fn fields(site: &Site, path: &str, revision: u64) -> String {
             }
             .to_owned();
         }
+        Some("add-virtual-ip" | "remove-virtual-ip") => "address=192.0.2.25",
         Some("allow") => "address=127.0.44.1&connector=printers&note=Reception",
         Some("add-ranges") => "connector=printers&ranges=127.0.45.0/28",
         Some("remove-range") => "connector=printers&range=127.0.46.1",
@@ -165,8 +166,9 @@ fn every_route_with_every_role(site: &Site) {
                     _ if rank < lowest => 403,
                     "/search" | "/setup/test-message" => 303,
                     "/change/new-directory" if method == "POST" => 422,
+                    "/change/add-virtual-ip" if method == "POST" => 400,
                     "/setup/basics" | "/change/import" | "/change/import-certificate" => 400,
-                    "/change/cancel-rule" => 404,
+                    "/change/cancel-rule" | "/change/remove-virtual-ip" => 404,
                     // It is the last certificate.
                     "/change/delete-certificate" => 422,
                     _ => 200,

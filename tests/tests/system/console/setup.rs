@@ -237,6 +237,17 @@ fn a_backup_causes_an_alert(site: &Site) {
     let alerts = site.chat.alerts("backup_taken", "notice");
     assert!(alerts.len() == 1 && alerts[0]["text"].as_str().unwrap().contains("anna"), "{alerts:?}");
     assert_eq!(site.state("backup"), "done");
+
+    let daily = [("daily", "yes")];
+    site.operator.post("/backup/download", &daily).has(403, &[]);
+    site.admin.post("/backup/download", &daily).has(404, &["no daily backup"]);
+    let phrase = site.cluster.path().join("daily");
+    std::fs::write(&phrase, PASSPHRASE[0].1).unwrap();
+    site.cluster.ctl.says(&format!("backup daily --passphrase-file {}", phrase.display()), 0, &[]);
+    let file = until(std::time::Duration::from_secs(60), "there is a daily backup", || {
+        Some(site.admin.post("/backup/download", &daily)).filter(|page| page.status == 200)
+    });
+    assert!(file.body.starts_with("PHBK") && site.chat.alerts("backup_taken", "notice").len() == 2, "{}", file.head);
 }
 
 fn declined_steps_end_the_setup(site: &Site) {

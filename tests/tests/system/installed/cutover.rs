@@ -41,6 +41,7 @@ fn taken_addresses_are_refused(site: &Site) {
     let n1 = site.machine("n1");
     for (address, words) in [
         ("10.20.0.40", mac_of(site.machine("old")).as_str()),
+        ("10.20.0.40 --wait-until-free --dry-run", "without --dry-run, the command waits"),
         ("10.20.0.5", "the address of a gateway"),
         ("10.20.0.12", "a machine of the cluster"),
         ("10.0.0.5", "none of the networks 10.20.0.0/24 on ens192"),
@@ -126,6 +127,7 @@ fn a_second_machine_and_a_firewall_are_mail_risks(site: &Site) {
     let says = |words: &str| n1.until(&format!("! posthousectl status >said; grep -F '{words}' said; cat said"));
     old.run("sudo ip address add 10.20.0.25/24 dev ens192");
     assert!(says("another machine answers for 10.20.0.25").contains(&mac_of(old)));
+    n1.run("posthousectl vip list | grep 'answers too'");
     old.run("sudo ip address del 10.20.0.25/24 dev ens192");
 
     let drop_all = |what: &str| {
@@ -148,29 +150,13 @@ fn a_second_machine_and_a_firewall_are_mail_risks(site: &Site) {
 #[test]
 #[ignore = "full: CI has a cutover on machines of this version"]
 fn addresses_of_the_previous_release_change_without_an_outage() {
-    let previous = previous_program();
-    needs!(previous);
+    needs!(previous_program());
     let Some(mut site) = Site::start() else { return };
-    site.add_three_machines();
-    for machine in site.machines() {
-        machine.bring(&previous);
-        machine.run(&format!("{INSTALL}; sudo cp posthouse /usr/bin/posthouse"));
-    }
-    let [n1, n2, n3] = ["n1", "n2", "n3"].map(|name| site.machine(name));
-    let printed = n1.run(&format!("{FIRST} --vip 10.20.0.40"));
-    let token = printed.split_whitespace().find(|word| word.starts_with("PHJ1-")).unwrap();
-    for machine in [n2, n3] {
-        machine.run(&format!("sudo posthouse setup --join {token}"));
-    }
-    configure(n1);
+    install_previous(&mut site, 3, "--vip 10.20.0.40");
+    let [n1, n2] = ["n1", "n2"].map(|name| site.machine(name));
 
     let load = site.start_load(3);
-    for machine in [n3, n2, n1] {
-        machine.run(
-            "sudo apt reinstall ./posthouse_*.deb; sudo systemctl restart posthouse-node
-             sudo posthousectl node ok-to-stop --node-only --wait 5m",
-        );
-    }
+    upgrade(&site);
     // n3 keeps the files of 0.5.0.
     n1.run("sudo posthouse setup");
     n2.run("sudo posthouse setup");
@@ -189,6 +175,74 @@ fn addresses_of_the_previous_release_change_without_an_outage() {
     let line = join_line(&n1.run("posthousectl cluster join-token create"));
     site.add_machine("n4", "10.20.0.14").run(&format!("{INSTALL}; {line}"));
     site.machine("n4").until("posthousectl vip list | grep -c front-n4 | grep 2; posthousectl status --strict");
+}
+
+#[test]
+#[ignore = "full: CI has machines of this version, which get each change"]
+fn a_machine_that_missed_a_change_follows_after_the_upgrade() {
+    needs!(previous_program());
+    let Some(mut site) = Site::start() else { return };
+    install_previous(&mut site, 3, "");
+    let [n1, n2, n3] = ["n1", "n2", "n3"].map(|name| site.machine(name));
+    site.machines().for_each(|machine| drop(machine.run("sudo systemctl stop keepalived")));
+    for machine in [n1, n2] {
+        machine.run("sudo posthouse setup --vip 10.20.0.25 --vip 10.20.0.40");
+    }
+    n3.run("sudo systemctl start keepalived");
+    upgrade(&site);
+    n1.run("posthousectl cluster upgrade finish --yes");
+
+    // keepalived 2.3 obeys advertisements with other addresses.
+    if site.holders().len() > 1 {
+        n1.until("! posthousectl status >said; grep 'have 10.20.0.25 at once' said; grep 'vip add 10.20.0.25' said");
+    }
+    n1.run("posthousectl vip add 10.20.0.25");
+    n1.until("posthousectl vip list | grep -c 'front-n1, front-n2, front-n3$' | grep 2; posthousectl status --strict");
+    site.holder();
+}
+
+#[test]
+#[ignore = "full: CI has a single machine of this version"]
+fn a_single_machine_leaves_multicast_after_the_upgrade() {
+    needs!(previous_program());
+    let Some(mut site) = Site::start() else { return };
+    install_previous(&mut site, 1, "");
+    let n1 = site.machine("n1");
+    let is_unicast = "grep unicast_peer /etc/keepalived/posthouse-peers.conf";
+    n1.run("sudo apt reinstall ./posthouse_*.deb; sudo systemctl restart posthouse-node; sudo posthouse setup");
+    n1.fails(is_unicast);
+
+    let load = site.start_load(3);
+    n1.run("posthousectl cluster upgrade finish --yes; sudo posthouse setup");
+    n1.until(is_unicast);
+    site.relays("unicast");
+    demand_no_failure(&site, load);
+}
+
+/// Machines n1 and so on, whose program is that of the previous release. `flags` are for the first machine.
+fn install_previous(site: &mut Site, count: u8, flags: &str) {
+    let mut token = String::new();
+    for number in 1..=count {
+        let machine = site.add_machine(&format!("n{number}"), &format!("10.20.0.1{number}"));
+        machine.bring(&previous_program());
+        machine.run(&format!("{INSTALL}; sudo cp posthouse /usr/bin/posthouse"));
+        if number == 1 {
+            let printed = machine.run(&format!("{FIRST} {flags}"));
+            printed.split_whitespace().find(|word| word.starts_with("PHJ1-")).unwrap().clone_into(&mut token);
+        } else {
+            machine.run(&format!("sudo posthouse setup --join {token}"));
+        }
+    }
+    configure(site.machine("n1"));
+}
+
+fn upgrade(site: &Site) {
+    for name in ["n3", "n2", "n1"] {
+        site.machine(name).run(
+            "sudo apt reinstall ./posthouse_*.deb; sudo systemctl restart posthouse-node
+             sudo posthousectl node ok-to-stop --node-only --wait 5m",
+        );
+    }
 }
 
 /// Returns each change of the holders.

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use posthouse_tests::faults::netns::run;
-use posthouse_tests::site::{Machine, OFFICE, Page, Site, join_line};
+use posthouse_tests::site::{Machine, OFFICE, PRINTER, Page, Site, join_line, join_token};
 use posthouse_tests::{Device, Outcome, claims};
 
 use super::cutover::demand_no_failure;
@@ -83,10 +83,43 @@ fn addresses_follow_their_networks() {
         the_check_lies_where_selinux_allows_it,
         each_address_lies_on_the_card_of_its_network,
         no_mail_leaves_from_a_virtual_ip,
+        the_console_adds_and_removes_an_address,
         the_last_address_goes_and_returns,
         a_machine_without_a_quorum_stays_out_of_a_conflict,
         all_machines_get_new_addresses,
     }
+}
+
+/// The office connects to each front, as a balancer would that keeps the device's address.
+#[test]
+#[ignore = "full: CI judges the last front without machines"]
+fn machines_behind_a_load_balancer_follow_their_page() {
+    let Some(mut site) = Site::start() else { return };
+    site.add_three_machines();
+    site.machines().for_each(|machine| drop(machine.run(INSTALL)));
+    let page = Page::read("cloud.md");
+    let [n1, n2, n3] = ["n1", "n2", "n3"].map(|name| site.machine(name));
+    let printed = n1.run(page.block("--smtp-name"));
+    for machine in [n2, n3] {
+        machine.run(&format!("{} <<<{}", page.block("--join").trim(), join_token(&printed)));
+    }
+    configure(n1);
+
+    for machine in site.machines() {
+        let key = page.inline("http = ");
+        machine.run(&format!("sudo sed -i '/^.front/a {key}' /etc/posthouse/front.toml; {}", page.inline("restart")));
+        n1.until(&format!("curl -f http://{}:9190/readyz", machine.address));
+        let target = (machine.address.parse::<Ipv4Addr>().unwrap(), 25).into();
+        let outcome = site.lab.at(OFFICE, || Device::new(PRINTER, target).send(&machine.name, "a@partner.example"));
+        assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
+    }
+    n1.until("posthousectl status --strict; posthousectl node ok-to-stop n3");
+    for machine in [n1, n2] {
+        machine.run("sudo systemctl stop posthouse-front");
+    }
+    n1.until(
+        "! posthousectl node ok-to-stop n3 >said 2>&1; grep 'front-n3 is the last front that serves devices' said",
+    );
 }
 
 fn at_office(site: &Site, script: &str) {
@@ -159,8 +192,28 @@ fn no_mail_leaves_from_a_virtual_ip(site: &Site) {
     n1.run("posthousectl vip remove fd20::25 --yes");
 }
 
+fn the_console_adds_and_removes_an_address(site: &Site) {
+    let n1 = site.machine("n1");
+    let send = |path: &str, form: &str| {
+        let curl = "curl -sk -b cookies -c cookies -H 'Sec-Fetch-Site: same-origin'";
+        n1.run(&format!("{curl} --data '{form}' https://10.20.0.25:8443{path}"))
+    };
+    let link = n1.run("posthousectl user invite anna --role admin");
+    let link = link.split_once('#').unwrap().1.split_whitespace().next().unwrap();
+    send("/invitation", &format!("link={link}&password=a+long+password+to+act&again=a+long+password+to+act"));
+
+    let review = send("/change/add-virtual-ip", "step=review&address=10.20.0.2");
+    assert!(review.contains("10.20.0.2 is in use"), "{review}");
+    for (change, expected) in [("add", 1), ("remove", 0)] {
+        let result = send(&format!("/change/{change}-virtual-ip"), "step=apply&address=10.20.0.40");
+        let holders = site.machines().filter(|machine| site.lab.has(&machine.name, Ipv4Addr::new(10, 20, 0, 40)));
+        assert_eq!(holders.count(), expected, "{result}");
+    }
+}
+
 fn the_last_address_goes_and_returns(site: &Site) {
     let n1 = site.machine("n1");
+    assert!(n1.fails("posthousectl vip remove 10.20.0.25").contains("no virtual IP is left"));
     n1.run("posthousectl vip remove 10.20.0.25 --yes; sudo posthouse setup; posthousectl status --strict");
     assert_eq!(site.holders(), [""; 0]);
     n1.fails("posthousectl settings show console_url | grep 10.20.0.25");
@@ -211,6 +264,7 @@ fn all_machines_get_new_addresses(site: &Site) {
     n1.run("sudo posthouse setup");
     for machine in site.machines() {
         machine.until("posthousectl status --strict; systemctl is-active keepalived");
+        machine.run("posthousectl context list | grep '10.20.0.2.:7180'");
     }
     site.relays("moved");
 }

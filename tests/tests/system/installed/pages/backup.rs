@@ -61,7 +61,7 @@ pub(super) fn a_trial_of_a_backup_sends_nothing(site: &mut Site) {
         site.lab.at(OFFICE, || Device::new(PRINTER, ([10, 20, 0, 14], 25).into()).send("trial", "a@partner.example"));
     assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
     let n4 = site.machine("n4");
-    n4.until("posthousectl queue list | grep held; { posthousectl status || true; } | grep 'may be lost'");
+    n4.until("posthousectl queue list | grep held; { posthousectl status || true; } >said; grep 'front-n1 does not report' said; ! grep 'may be lost' said");
     // The cluster tells a receiver of a risk within this time.
     std::thread::sleep(Duration::from_secs(20));
     has(&n4.run("sudo nft list table ip f"), &["packets 0 "]);
