@@ -166,7 +166,11 @@ fn addresses_of_the_previous_release_change_without_an_outage() {
     assert_eq!(n1.run("posthousectl vip list -o name"), "10.20.0.25\n10.20.0.40\n10.20.0.41\n");
     site.step("upgraded, and an address is added");
 
-    n1.run("posthousectl vip remove 10.20.0.40 --yes");
+    // The holder learns of the change after the others.
+    n1.run(
+        "sudo systemctl kill --signal STOP posthouse-peers; { sleep 2; sudo systemctl kill --signal CONT posthouse-peers; } &
+         posthousectl vip remove 10.20.0.40 --yes; wait",
+    );
     n1.until("posthousectl vip list | grep '10.20.0.25.*front-n1, front-n2, front-n3'; posthousectl status --strict");
     assert!(["n1", "n2", "n3"].iter().all(|name| !site.lab.has(name, OLD_ADDRESS)));
     let holders = demand_no_failure(&site, load);
