@@ -219,7 +219,7 @@ pub(super) async fn back_up(world: &'static World) -> Result<(), Error> {
     if world.plan.count(Kind::Restore) == 0 {
         return Ok(());
     }
-    let request = v1::CreateBackupRequest { passphrase: PASSPHRASE.to_owned() };
+    let request = v1::CreateBackupRequest { passphrase: PASSPHRASE.to_owned(), daily: false };
     std::fs::write(BACKUP, admin!(world, &world.hosts[0], CreateBackup, request)?.file)
         .map_err(|error| error.to_string())
 }
