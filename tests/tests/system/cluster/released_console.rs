@@ -92,7 +92,7 @@ fn assert_described(now: &Value, then: &Value, place: &str) {
                 }
             }
         }
-        Value::Array(names) if place.ends_with("/required") || place.ends_with("/enum") => {
+        Value::Array(names) if ["/required", "/enum", "/x-extensible-enum"].iter().any(|set| place.ends_with(set)) => {
             assert!(names.iter().all(|name| now.as_array().is_some_and(|now| now.contains(name))), "{place}: {now}");
         }
         Value::Array(items) => {

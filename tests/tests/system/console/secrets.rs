@@ -143,6 +143,7 @@ fn fill_all(site: &mut Site, round: &str, create: bool) {
     site.fill("PutCredential", "password", &marked("login"), login, 200);
     site.fill("TestCredential", "password", &marked("mistyped"), json!({"user": "erp"}), 200);
     site.fill("CreateBackup", "passphrase", &marked("backup"), json!({}), 200);
+    site.fill("SetDailyBackup", "passphrase", &marked("daily"), json!({}), 200);
 
     let reader = format!(
         "dn: cn=svc,dc=corp,dc=example\nobjectClass: person\ncn: svc\nsn: svc\nuserPassword: {}\n",
