@@ -303,7 +303,10 @@ impl Client {
             status.members.iter().map(|member| member.address.clone()).filter(|address| !address.is_empty()).collect();
         if !members.is_empty() {
             // An address that a member has given up would be tried first by each command, until its timeout.
-            next.endpoints.retain(|endpoint| members.contains(endpoint) || !known.members.contains(endpoint));
+            // A member that has got a name may still have its address, which also works without name servers.
+            let has_names = members.iter().any(|member| member.parse::<std::net::SocketAddr>().is_err());
+            next.endpoints
+                .retain(|endpoint| has_names || members.contains(endpoint) || !known.members.contains(endpoint));
             if next.endpoints.is_empty() {
                 let answering = status.members.iter().filter(|member| member.name == status.answered_by);
                 next.endpoints = answering.map(|member| member.address.clone()).collect();
