@@ -29,6 +29,7 @@ BUNDLED: dict[str, list[tuple[str, str, str | None]]] = {
     "lz4-sys": [("LZ4", "BSD-2-Clause", "liblz4/lib/LICENSE")],
     "psl": [("Public Suffix List (publicsuffix.org)", "MPL-2.0", "/usr/share/common-licenses/MPL-2.0")],
     "regex-syntax": [("Unicode tables", "Unicode-DFS-2016", "src/unicode_tables/LICENSE-UNICODE")],
+    "s2n-tls-sys": [("s2n-tls", "Apache-2.0", str(APACHE))],
     "tikv-jemalloc-sys": [("jemalloc", "BSD-2-Clause", "jemalloc/COPYING")],
     "tracing-core": [("spin", "MIT", "src/spin/LICENSE")],
 }

@@ -8,7 +8,7 @@ tools=$1
 
 install_packages bind9-utils curl git jq swaks msmtp s-nail python3 python3-venv procps openssl python3-aiosmtpd \
     strace eatmydata iproute2 nftables util-linux e2fsprogs keepalived haproxy nginx libnginx-mod-stream systemd \
-    libnginx-mod-mail stunnel4 \
+    gnutls-bin libauthen-ntlm-perl \
     libnet-ssleay-perl libio-socket-ssl-perl libauthen-sasl-perl libsasl2-modules fail2ban shellcheck zstd prometheus rsyslog
 tests/third_party.sh "$tools/third-party"
 
@@ -51,7 +51,7 @@ if [ "${2:-}" = --extended ]; then
     install_packages fonts-inter faketime slapd \
         iputils-arping samba samba-ad-dc samba-ad-provision samba-dsdb-modules samba-vfs-modules winbind ldb-tools \
         ansible-core openssh-client lego pebble libmail-java libactivation-java prometheus-alertmanager \
-        apt-utils gpg gpg-agent vde-switch vde-wirefilter
+        apt-utils gpg gpg-agent vde-switch vde-wirefilter gss-ntlmssp
     command -v javac >/dev/null || install_packages default-jdk-headless
     if [ ! -x "$tools/venv/bin/openapi-spec-validator" ]; then
         echo "installing openapi-spec-validator"

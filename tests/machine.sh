@@ -12,10 +12,10 @@ packages+=,ca-certificates,jq
 # For Ansible.
 packages+=,openssh-server,python3,python3-apt,xz-utils
 # Not installed: apt finds them, and what they depend on, in /srv/debian.
-offered='stunnel4 exim4-daemon-light postfix nginx libnginx-mod-mail libnginx-mod-stream frr ufw firewalld'
+offered='exim4-daemon-light postfix nginx libnginx-mod-stream frr ufw firewalld'
 own_release=$(. /etc/os-release && echo "$VERSION_CODENAME")
 release=${1:-$own_release}
-# Ubuntu has stunnel4 in universe.
+# Ubuntu has some of these in universe.
 components=$(. /etc/os-release && if [ "$ID" = ubuntu ]; then echo main,universe; else echo main; fi)
 make_machine() {
     local mirror download

@@ -191,7 +191,7 @@ impl Site {
                     helo,
                     sender,
                     connector: "printers".to_owned(),
-                    user: String::new(),
+                    ..LastMessage::default()
                 };
                 self.devices.count_message(address(device).into(), message, true, Vec::new());
             }

@@ -412,6 +412,13 @@ pub const ALL: &[ProblemCode] = &[
         "Choose a domain of posthousectl domain list, or add it first: posthousectl domain add DOMAIN.",
     ),
     row(
+        "PH-CONN-008",
+        Exit::No,
+        "A connector for all addresses cannot have old TLS or unchecked logins.",
+        "Both are exceptions for devices that cannot be changed. Old TLS runs other code, which strangers must not reach.",
+        "Give the devices a connector of their own: posthousectl connector create old-devices --like default --from 10.20.31.43 --old-tls.",
+    ),
+    row(
         "PH-CRED-001",
         Exit::NotFound,
         "There is no credential with this user name.",

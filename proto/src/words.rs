@@ -255,6 +255,12 @@ words! {
         Tls = "tls",
     }
 
+    /// The exception for old devices that may end a refusal.
+    Need in Refusal.needs, FailedHandshake.needs {
+        OldTls = "old_tls",
+        UncheckedLogin = "unchecked_login",
+    }
+
     /// Which devices a list has.
     DeviceState in ListDevicesRequest.state {
         Refused = "refused",

@@ -37,8 +37,18 @@ impl Ctl {
     /// Repeats a command until its text has `part`, and returns that text.
     #[track_caller]
     pub fn until_it_says(&self, line: &str, part: &str) -> String {
+        let mut is_shown = false;
         crate::until(std::time::Duration::from_secs(60), &format!("{line} says {part:?}"), || {
-            Some(self.line(line).1).filter(|text| text.contains(part))
+            let text = self.line(line).1;
+            if text.contains(part) {
+                return Some(text);
+            }
+            // For the output of a failed test.
+            if !is_shown {
+                println!("{line} does not yet say {part:?}:\n{text}");
+                is_shown = true;
+            }
+            None
         })
     }
 }

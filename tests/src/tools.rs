@@ -31,11 +31,19 @@ pub fn python() -> Command {
 
 /// Builds the library that moves clocks, in `dir`. Returns the words before a command that loads it.
 fn moved_clock(dir: &Path) -> Vec<String> {
-    let library = dir.join("clock.so");
+    vec!["env".to_owned(), clock_library(&dir.join("clock.so"), &[])]
+}
+
+/// Builds that library with further options of the compiler. Returns the variable that loads it.
+fn clock_library(library: &Path, options: &[&str]) -> String {
     let mut compiler = Command::new("cc");
-    compiler.args(["-shared", "-fPIC", "-O2", "-o"]).arg(&library).arg(repository().join("tests/src/clock.c"));
+    compiler
+        .args(options)
+        .args(["-shared", "-fPIC", "-O2", "-o"])
+        .arg(library)
+        .arg(repository().join("tests/src/clock.c"));
     assert!(compiler.status().unwrap().success());
-    vec!["env".to_owned(), format!("LD_PRELOAD={}", library.display())]
+    format!("LD_PRELOAD={}", library.display())
 }
 
 /// A command prefix that starts a program with its wall clock moved by this many days. `dir` keeps the library for
@@ -65,6 +73,12 @@ impl Clocks {
         let clocks = Self { file, under };
         clocks.move_by(Duration::ZERO, Duration::ZERO);
         clocks
+    }
+
+    /// The variables with which Postfix follows the wall clock.
+    pub fn for_postfix(&self) -> Vec<String> {
+        let library = clock_library(&self.file.with_file_name("postfix-clock.so"), &["-DOLDER_CALLS"]);
+        vec![library, format!("CLOCK_FILE={}", self.file.display())]
     }
 
     /// Sets the wall clock and the clock that measures time this much ahead of the machine's.

@@ -25,7 +25,7 @@ const IMPORTS: &[(&str, Layers)] = &[
             ("member_calls", &["pki"]),
             ("records", &["member_calls", "tls"]),
             ("health", &["accept"]),
-            ("pickup", &["config", "counts"]),
+            ("pickup", &["config", "counts", "inbound"]),
             ("raft", &["member_calls", "pki", "raft_times", "tls"]),
             ("telemetry", &["config"]),
             ("tls", &["pki"]),

@@ -24,7 +24,6 @@ const SEARCHES: &[(&str, &[&str])] = &[
         &[
             "ctl/src/config_files/imported.rs",
             "node/admin/src/records/audit.rs",
-            "node/client/src/connector.rs",
             "node/outbound/src/tls_policy/secure_dns.rs",
             "node/policy/src/address/rule.rs",
             "node/policy/src/route/send.rs",

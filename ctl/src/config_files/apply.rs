@@ -11,7 +11,10 @@ use posthouse_import::configuration::kinds::{Id, Objects, called};
 use posthouse_import::configuration::plan::{Effect, Options, Plan, Planned, Step};
 use posthouse_policy::advice::command;
 use posthouse_proto::rpc;
-use posthouse_proto::v1::{ChangeConfigurationRequest, ConfigurationChange, Problem, WriteOptions, WriteReply};
+use posthouse_proto::v1::configuration_change::Change;
+use posthouse_proto::v1::{
+    ChangeConfigurationRequest, ConfigurationChange, Problem, PutConnectorRequest, WriteOptions, WriteReply,
+};
 
 use super::cluster;
 use super::trial::{self, Tried};
@@ -19,6 +22,7 @@ use super::trial_period::TrialPeriod;
 use super::{read, secrets, show, size};
 use crate::client::Client;
 use crate::commands::shared::effects;
+use crate::commands::shared::nodes::check_nodes_know;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish, note_stopped};
@@ -187,6 +191,11 @@ pub(crate) async fn run(args: ApplyArgs, console: &Console) -> Result<u8, Failur
     let Compared { mut client, cluster, mut plan, warnings, wanted } = compare(&args.files, &options, console).await?;
     check_revision(args.write.if_revision, &cluster)?;
     secrets::refuse(&plan.missing)?;
+    for step in &plan.steps {
+        if let Change::PutConnector(PutConnectorRequest { connector: Some(connector), .. }) = &step.change {
+            check_nodes_know(console, connector).await?;
+        }
+    }
     let mut tried =
         try_with_secrets(&mut client, console, &mut plan, &wanted, args.write.dry_run || console.asks()).await?;
     refuse(&plan, &tried)?;

@@ -5,7 +5,7 @@ use posthouse_proto::v1::{Connector, StringList};
 use posthouse_proto::words::RelayScope;
 
 use crate::parse::grouped;
-use crate::shortcuts::{has, offers_login};
+use crate::shortcuts::{UNCHECKED, has, offers_login};
 use crate::words::{limit, or_dash};
 
 /// `600/min`.
@@ -30,17 +30,23 @@ pub fn bind_words(bindings: &[String]) -> String {
     or_dash(&words.join(" "))
 }
 
-/// How the entry for clients that log in begins in `effective_rights`.
+/// How the entries of `effective_rights` begin.
+const ANONYMOUS: &str = "anonymous: ";
 const AUTHENTICATED: &str = "authenticated: ";
 
 /// The field `effective_rights` of the API.
 pub fn rights_out(anonymous: Rights, authenticated: Rights) -> Vec<String> {
-    vec![format!("anonymous: {anonymous}"), format!("{AUTHENTICATED}{authenticated}")]
+    vec![format!("{ANONYMOUS}{anonymous}"), format!("{AUTHENTICATED}{authenticated}")]
 }
 
-/// Whether clients that log in have a right. Reads what [`rights_out`] writes.
+/// Whether clients that log in have a right.
 pub fn login_has(connector: &Connector, right: Right) -> bool {
-    let rights = connector.effective_rights.iter().filter_map(|entry| entry.strip_prefix(AUTHENTICATED));
+    has_right(connector, AUTHENTICATED, right)
+}
+
+/// Reads what [`rights_out`] writes.
+fn has_right(connector: &Connector, who: &str, right: Right) -> bool {
+    let rights = connector.effective_rights.iter().filter_map(|entry| entry.strip_prefix(who));
     rights.flat_map(|rights| rights.split(", ")).any(|word| word == right.to_string())
 }
 
@@ -50,8 +56,37 @@ pub fn relay_word(connector: &Connector) -> &str {
     if auth_word(connector) == "required" && relays { "external" } else { &connector.relay }
 }
 
+/// Whether clients can log in, and get the rights of their logins.
+pub fn has_logins(connector: &Connector) -> bool {
+    offers_login(values(&connector.auth_mechanism))
+}
+
+pub fn has_unchecked_logins(connector: &Connector) -> bool {
+    has(values(&connector.auth_mechanism), UNCHECKED)
+}
+
+/// The senders that clients without a login may use, if these are not all.
+pub fn anonymous_senders(connector: &Connector) -> Option<String> {
+    let has = |right| has_right(connector, ANONYMOUS, right);
+    let by_rights = match (has(Right::AcceptAnySender), has(Right::AcceptAuthoritativeDomainSender)) {
+        (true, true) => None,
+        (true, false) => Some("addresses outside the authoritative domains"),
+        (false, true) => Some("addresses in the authoritative domains"),
+        (false, false) => Some("the empty sender"),
+    };
+    let listed = values(&connector.senders);
+    match by_rights {
+        _ if listed.is_empty() || listed.iter().any(|pattern| pattern == "*") => by_rights.map(str::to_owned),
+        Some(by_rights) => Some(format!("{} (of these only {by_rights})", listed.join(", "))),
+        None => Some(listed.join(", ")),
+    }
+}
+
 pub fn auth_word(connector: &Connector) -> &'static str {
-    if !offers_login(values(&connector.auth_mechanism)) {
+    if has_unchecked_logins(connector) {
+        return "unchecked";
+    }
+    if !has_logins(connector) {
         return "-";
     }
     if connector.relay() == RelayScope::None { "required" } else { "optional" }

@@ -1,6 +1,7 @@
 //! Devices and their refusals in words that need no knowledge of SMTP.
 
 use posthouse_proto::v1::{Device, ExplainIpRequest, Refusal};
+use posthouse_proto::words::Need;
 use posthouse_smtp::mail::{Reply, reply};
 
 use crate::replies;
@@ -61,8 +62,19 @@ pub fn has_reply(refusal: &Refusal, reply: &Reply) -> bool {
 
 /// The attempt that ended in `refusal`, to be tried again.
 pub fn attempt(address: &str, refusal: Option<&Refusal>) -> ExplainIpRequest {
+    let needs = refusal.map_or(Need::Other, Refusal::needs);
     let Refusal { port, sender, recipient, user, kind, is_tls, .. } = refusal.cloned().unwrap_or_default();
     let recipients = Some(recipient).into_iter().filter(|recipient| !recipient.is_empty()).collect();
     let user = if kind == "login" { String::new() } else { user };
-    ExplainIpRequest { ip: address.to_owned(), port, sender, recipients, user, tls: is_tls, ..Default::default() }
+    ExplainIpRequest {
+        ip: address.to_owned(),
+        port,
+        sender,
+        recipients,
+        user,
+        tls: is_tls,
+        old_tls: needs == Need::OldTls,
+        unchecked_login: needs == Need::UncheckedLogin,
+        ..Default::default()
+    }
 }

@@ -338,7 +338,7 @@ const REPLIES: &[KnownReply] = &[
         "",
         "The client's way to log in is not offered on this connection.",
         "The connector offers no logins, only other mechanisms than the client's, or logins only with TLS.",
-        "The cause says what to change in the device: posthousectl session refused --client-ip ADDRESS",
+        "For what to change in the device or in its connector: posthousectl session refused --client-ip ADDRESS",
     ),
     known(
         "530 5.7.57",
@@ -413,9 +413,9 @@ const REPLIES: &[KnownReply] = &[
     known(
         "550 5.7.60",
         "",
-        "This login may not use this sender address.",
-        "It is not among the allowed senders of the credential.",
-        "posthousectl credential set USER --sender ADDRESS|@DOMAIN",
+        "The client may not use this sender address, in the envelope or in From.",
+        "It is not among the allowed senders of its credential, or of its connector.",
+        "To see the command that permits it: posthousectl explain ip ADDRESS --sender SENDER",
     ),
     known(
         "552 5.3.4",

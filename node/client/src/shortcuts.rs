@@ -70,6 +70,8 @@ pub enum Auth {
     Optional,
     /// clients must log in
     Required,
+    /// any login succeeds and gives no right; only for listed addresses
+    Unchecked,
 }
 
 /// Whether clients use TLS.
@@ -103,6 +105,7 @@ pub struct Policy {
 const ANONYMOUS_USERS: &str = PermissionGroup::AnonymousUsers.as_str();
 const EXCHANGE_USERS: &str = PermissionGroup::ExchangeUsers.as_str();
 pub const ANONYMOUS_RELAY: &str = "anonymous:accept_any_recipient";
+pub const UNCHECKED: &str = AuthMechanism::Unchecked.as_str();
 /// The mechanisms by which a client proves who it is.
 const LOGINS: [&str; 3] =
     [AuthMechanism::BasicAuth.as_str(), AuthMechanism::ScramSha256.as_str(), AuthMechanism::ClientCertificate.as_str()];
@@ -130,7 +133,27 @@ impl Policy {
     }
 
     fn requires_login(&self) -> bool {
-        offers_login(&self.auth_mechanism) && !has(&self.permission_groups, ANONYMOUS_USERS)
+        offers_login(&self.auth_mechanism) && !self.admits_anonymous()
+    }
+
+    fn admits_anonymous(&self) -> bool {
+        let is_submit = |right: &String| is_anonymous(right) && fold(right).ends_with("submit");
+        has(&self.permission_groups, ANONYMOUS_USERS) || self.rights.iter().any(is_submit)
+    }
+
+    /// Single rights stay as they are, because the group would allow every sender.
+    fn admit_anonymous(&mut self) {
+        if !self.admits_anonymous() {
+            add(&mut self.permission_groups, ANONYMOUS_USERS);
+        }
+    }
+
+    /// Lets a list of the command line decide whether passwords need TLS.
+    pub fn keep_typed_passwords(&mut self, typed: &Connector) {
+        let typed = typed.auth_mechanism.as_ref().map_or(&[][..], |list| &list.values);
+        if has(typed, "basic_auth") && !has(typed, "basic_auth_require_tls") {
+            remove(&mut self.auth_mechanism, "basic_auth_require_tls");
+        }
     }
 
     /// Refuses to let anonymous clients use a connector that requires a login, unless `--auth` is given too.
@@ -193,8 +216,11 @@ impl Policy {
     }
 
     pub fn apply_auth(&mut self, Shortcuts { auth, .. }: Shortcuts) {
+        if auth.is_some_and(|auth| auth != Auth::Unchecked) {
+            remove(&mut self.auth_mechanism, UNCHECKED);
+        }
         match auth {
-            Some(Auth::None) => {
+            Some(Auth::None | Auth::Unchecked) => {
                 for mechanism in LOGINS {
                     remove(&mut self.auth_mechanism, mechanism);
                 }
@@ -215,6 +241,9 @@ impl Policy {
                 }
             }
             None => {}
+        }
+        if auth == Some(Auth::Unchecked) {
+            add(&mut self.auth_mechanism, UNCHECKED);
         }
         if auth == Some(Auth::Required) {
             self.remove_anonymous();
@@ -237,13 +266,13 @@ impl Policy {
                 }
             }
             (Some(Relay::External), _) => {
-                add(&mut self.permission_groups, ANONYMOUS_USERS);
+                self.admit_anonymous();
                 if !self.rights.iter().any(|right| is_anonymous_relay(right)) {
                     self.rights.push(ANONYMOUS_RELAY.to_owned());
                 }
             }
             (Some(Relay::Internal), _) => {
-                add(&mut self.permission_groups, ANONYMOUS_USERS);
+                self.admit_anonymous();
                 self.rights.retain(|right| !is_anonymous_relay(right));
             }
             (None, _) => {}
@@ -260,6 +289,9 @@ impl Policy {
         connector.permission_groups = list(permission_groups);
         connector.rights = list(rights);
         connector.require_tls = tls.map(|tls| tls == Tls::Required).or(connector.require_tls);
+        if tls == Some(Tls::Off) {
+            connector.old_tls.get_or_insert(false);
+        }
     }
 
     fn remove_anonymous(&mut self) {
@@ -269,7 +301,7 @@ impl Policy {
 }
 
 /// Whether a right is one of anonymous clients, under Exchange's name for them too.
-pub fn is_anonymous(right: &str) -> bool {
+fn is_anonymous(right: &str) -> bool {
     fold(right).trim_start_matches("ntauthority\\").starts_with("anonymous")
 }
 

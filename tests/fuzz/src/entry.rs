@@ -12,6 +12,8 @@ use crate::proxy_protocol::{HEADER_BYTES_MAX, Parsed, parse};
 use crate::smtp::command::{Command, line_limit};
 use crate::smtp::data::{Collected, HeaderCollector};
 use crate::smtp::line::LineBuffer;
+use crate::smtp::sasl::encode;
+use crate::smtp::unchecked::{UncheckedExchange, UncheckedStep};
 use crate::smtp::{Action, AuthOutcome, Leniencies, Mechanism, Session, SessionConfig, TlsMode, Verdict};
 
 /// A parser and what it is fed with at first.
@@ -22,7 +24,7 @@ pub struct Target {
 }
 
 /// Every one of them.
-pub const TARGETS: [Target; 7] = [
+pub const TARGETS: [Target; 8] = [
     Target { name: "line", run: line, seeds: &[b"\x03EHLO a\r\nNOOP\r\n\r\n", b"\x01a\rb\nc\r\n", b"\x00\r\r\n\n"] },
     Target {
         name: "command",
@@ -79,6 +81,14 @@ pub const TARGETS: [Target; 7] = [
             b"\x01AUTH LOGIN\r\ndXNlcg==\r\ncGFzcw==\r\n",
             b"\x00AUTH LOGIN =\r\n*\r\n",
             b"\x02AUTH SCRAM-SHA-256 biwsbj11c2VyLHI9YWJj\r\nYz1iaXdzLHI9YWJjZCxwPUFBPT0=\r\n",
+        ],
+    },
+    Target {
+        name: "ntlm",
+        run: ntlm,
+        seeds: &[
+            b"NTLMSSP\0\x01\0\0\0\x07\x82\x08\xa2",
+            b"NTLMSSP\0\x03\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x02\0\x02\0\x2c\0\0\0\x04\0\x04\0\x2e\0\0\0C\0a\0b\0",
         ],
     },
     Target {
@@ -283,6 +293,22 @@ pub fn sasl(data: &[u8]) {
     let messages = converse(SessionConfig { tls: TlsMode::Implicit, ..config() }, b"EHLO x.test\r\n", data);
     for message in messages {
         assert!(is_text(&message));
+    }
+}
+
+/// As either message of NTLM, any octets end the exchange, and a claimed name is printable and short.
+pub fn ntlm(data: &[u8]) {
+    for first in [data, b"NTLMSSP\0\x01\0\0\0"] {
+        let mut exchange = UncheckedExchange::new(Mechanism::Ntlm, [7; 8]);
+        match exchange.handle_line(encode(first).as_bytes()) {
+            Ok(UncheckedStep::Challenge(challenge)) => assert!(challenge.len() < 500),
+            Ok(UncheckedStep::Declined) => continue,
+            other => panic!("{other:?}"),
+        }
+        match exchange.handle_line(encode(data).as_bytes()) {
+            Ok(UncheckedStep::Claim(name)) => assert!(name.chars().count() <= 256 && !name.contains(char::is_control)),
+            other => panic!("{other:?}"),
+        }
     }
 }
 

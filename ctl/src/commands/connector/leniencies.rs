@@ -30,7 +30,7 @@ const TRIED_MIN: Duration = Duration::from_secs(28 * 24 * 3600);
   posthousectl connector leniencies printers --since 90d
   posthousectl connector set printers --leniencies space_after_colon")]
 #[command(
-    after_help = "An exception that was on for four weeks and that no device needed is listed with the command that \
+    after_help = "old_tls and unchecked_login are the devices that have needed --old-tls or --auth unchecked. Another exception that was on for four weeks and that no device needed is listed with the command that \
                   switches it off. Exits 5 when a node does not answer."
 )]
 pub(crate) struct LenienciesArgs {

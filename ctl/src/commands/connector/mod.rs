@@ -25,6 +25,7 @@ use super::shared::noun::suggest;
 use super::shared::usage::note_missing;
 use crate::client::Client;
 use crate::commands::shared::effects;
+use crate::commands::shared::nodes::check_nodes_know;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
@@ -72,7 +73,7 @@ pub(crate) enum ConnectorCommand {
   posthousectl connector create printers --from 10.20.31.0/26 --relay external
   posthousectl connector create erp --from 10.30.4.11,10.30.4.12 --relay external --tls required
   posthousectl connector create apps --template authenticated --from 10.0.0.0/8
-  posthousectl connector create old-printers --like printers --from 10.20.31.43 --tls off
+  posthousectl connector create old-printers --like printers --from 10.20.31.43 --old-tls
   posthousectl connector create scanners --wizard")]
 pub(crate) struct CreateArgs {
     /// Name of the new connector
@@ -97,6 +98,7 @@ pub(crate) struct CreateArgs {
 #[command(before_help = "Examples:
   posthousectl connector set printers --max-size 50MB
   posthousectl connector set printers --relay internal --reason 'scan to mail inside only'
+  posthousectl connector set printers --sender @corp.example
   posthousectl connector set erp --tls required --dry-run")]
 pub(crate) struct SetArgs {
     /// Name of the connector
@@ -266,6 +268,9 @@ async fn put(
     write: &WriteFlags,
     deed: Deed,
 ) -> Result<Exit, Failure> {
+    if let Some(connector) = &request.connector {
+        check_nodes_know(console, connector).await?;
+    }
     match client.write(rpc::PutConnector, &request).await {
         Ok(reply) => finish(console, client, write, reply, deed).await,
         Err(failure) => {

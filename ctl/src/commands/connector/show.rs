@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use posthouse_client::connector::login_has;
+use posthouse_client::connector::{anonymous_senders, has_logins, has_unchecked_logins, login_has};
 use posthouse_client::parse::grouped;
 use posthouse_policy::advice::command;
 use posthouse_policy::connector::{ReceiveConnector, Right};
@@ -11,7 +11,7 @@ use posthouse_proto::v1::Connector;
 use posthouse_proto::words::RelayScope;
 use serde_json::Value;
 
-use super::words::{auth_word, bind_words, rate_words, state_word, tls_word, values};
+use super::words::{bind_words, rate_words, state_word, tls_word, values};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Format, ago, flattened, is_any, limit, plain, size};
@@ -60,10 +60,15 @@ fn summary(connector: &Connector) -> Vec<(&'static str, String)> {
         RelayScope::Internal => "may send to accepted domains",
         _ => "may not send",
     };
-    facts.push(("anonymous clients", anonymous.to_owned()));
+    let senders = match anonymous_senders(connector) {
+        Some(senders) if connector.relay() != RelayScope::None => format!(", only as {senders}"),
+        _ => String::new(),
+    };
+    facts.push(("anonymous clients", format!("{anonymous}{senders}")));
     let has = |right| login_has(connector, right);
     let logins = match has(Right::Submit) {
-        _ if auth_word(connector) == "-" => "not offered".to_owned(),
+        _ if has_unchecked_logins(connector) => "any login succeeds, and gives no right".to_owned(),
+        _ if !has_logins(connector) => "not offered".to_owned(),
         true => {
             let whereto = if has(Right::AcceptAnyRecipient) { "anywhere" } else { "to accepted domains" };
             let sender = if has(Right::AcceptAnySender) { "any sender" } else { "their allowed senders" };
@@ -72,7 +77,8 @@ fn summary(connector: &Connector) -> Vec<(&'static str, String)> {
         false => "offered, but they may not send".to_owned(),
     };
     facts.push(("logins", logins));
-    facts.push(("TLS", tls_word(connector).to_owned()));
+    let old_tls = if connector.old_tls() { ", also old TLS" } else { "" };
+    facts.push(("TLS", format!("{}{old_tls}", tls_word(connector))));
     let (allowed, denied) = (values(&connector.allowed_recipient_domains), values(&connector.denied_recipient_domains));
     if !allowed.is_empty() {
         facts.push(("recipients", format!("only in {}", allowed.join(", "))));

@@ -62,6 +62,12 @@ pub(crate) struct IpArgs {
     /// As if the client used TLS
     #[arg(long)]
     tls: bool,
+    /// As if the client had only old TLS: TLS 1.0 or 1.1, CBC ciphers or RSA key exchange
+    #[arg(long)]
+    old_tls: bool,
+    /// As if the client insisted on a login by NTLM or CRAM-MD5, or with an unknown password
+    #[arg(long, conflicts_with = "auth")]
+    unchecked_login: bool,
     /// The address that the client connects to [default: any]
     #[arg(long, value_name = "IP")]
     local_address: Option<IpAddr>,
@@ -99,6 +105,8 @@ async fn ip(args: IpArgs, console: &Console) -> Result<Exit, Failure> {
         size: args.size,
         this_node_only: false,
         in_connector: args.in_connector,
+        old_tls: args.old_tls,
+        unchecked_login: args.unchecked_login,
     };
     let mut client = console.client().await?;
     let reply = client.read(rpc::ExplainIp, &request).await?;

@@ -6,6 +6,7 @@ use clap::{Args, ValueEnum};
 use jiff::Timestamp;
 use posthouse_client::parse;
 use posthouse_policy::advice::command;
+use posthouse_policy::state::Feature;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{LetterFilter, MessageResendRequest, QueueChangeReply};
 use serde_json::json;
@@ -179,7 +180,7 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
     let id = filter.id.clone();
     of_which_node(console, !id.is_empty() || !on_node.is_empty())?;
     if !deliver_to.is_empty() {
-        needs_new_nodes(console, "--deliver-to").await?;
+        needs_new_nodes(console, Feature::MessageFilters, "--deliver-to").await?;
     }
     // What fails or is delivered while the question is open is not meant.
     let until = until.unwrap_or_else(Timestamp::now);

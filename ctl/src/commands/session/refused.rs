@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use jiff::Timestamp;
+use posthouse_client::devices::attempt;
 use posthouse_client::parse;
 use posthouse_client::replies;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{ListRefusalsReply, ListRefusalsRequest, Refusal};
 
 use crate::client::Client;
+use crate::commands::shared::exceptions::print_remedies;
 use crate::commands::shared::messages::note_period;
 use crate::commands::shared::nodes::complete_records;
 use crate::console::Console;
@@ -82,8 +84,13 @@ pub(in crate::commands) async fn run(args: RefusedArgs, console: &Console) -> Re
         limit,
         ..ListRefusalsRequest::default()
     };
-    let reply = find(&mut console.client_in_zone().await?, request).await?;
+    let mut client = console.client_in_zone().await?;
+    let reply = find(&mut client, request).await?;
     print(&reply, console)?;
+    if !console.out.format.is_json() {
+        let in_need = reply.refusals.iter().filter(|refusal| !refusal.needs.is_empty());
+        print_remedies(&mut client, in_need.map(|refusal| attempt(&refusal.client_ip, Some(refusal)))).await;
+    }
     if reply.is_cut {
         output::note(&format!("the newest {} shown; for more, use --limit N or --until TIME", reply.refusals.len()));
     }

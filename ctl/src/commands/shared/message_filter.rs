@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use posthouse_client::parse;
+use posthouse_policy::state::Feature;
 use posthouse_proto::v1::{LetterFilter, QueueRequest};
 
 use super::nodes::needs_new_nodes;
@@ -111,7 +112,7 @@ impl MessageFlags {
     ) -> Result<QueueRequest, Failure> {
         let request = self.request(state);
         if request.needs_new_nodes() {
-            needs_new_nodes(console, "this filter").await?;
+            needs_new_nodes(console, Feature::MessageFilters, "this filter").await?;
         }
         Ok(request)
     }
@@ -144,7 +145,7 @@ impl MessageFlags {
             node: asked.node,
         };
         if filter.needs_new_nodes() {
-            needs_new_nodes(console, "this filter").await?;
+            needs_new_nodes(console, Feature::MessageFilters, "this filter").await?;
         }
         Ok(filter)
     }

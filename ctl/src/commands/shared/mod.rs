@@ -4,6 +4,7 @@ pub(crate) mod address_rules;
 pub(crate) mod allow_again;
 pub(crate) mod dropped;
 pub(crate) mod effects;
+pub(crate) mod exceptions;
 pub(crate) mod local;
 pub(crate) mod message_filter;
 pub(crate) mod messages;

@@ -6,7 +6,7 @@ use posthouse_policy::advice::command;
 use posthouse_policy::state::Feature;
 
 use posthouse_client::messages::gaps_in_words;
-use posthouse_proto::v1::RecordGap;
+use posthouse_proto::v1::{Connector, RecordGap};
 
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
@@ -80,9 +80,13 @@ pub(crate) fn complete_change(
 ///
 /// # Errors
 /// When the upgrade is not finished, or no node answers.
-pub(in crate::commands) async fn needs_new_nodes(console: &Console, what: &str) -> Result<(), Failure> {
+pub(in crate::commands) async fn needs_new_nodes(
+    console: &Console,
+    feature: Feature,
+    what: &str,
+) -> Result<(), Failure> {
     let status = console.client().await?.cluster_status().await?;
-    if Feature::MessageFilters.is_in(status.level) {
+    if feature.is_in(status.level) {
         return Ok(());
     }
     Err(Failure::new(
@@ -92,6 +96,19 @@ pub(in crate::commands) async fn needs_new_nodes(console: &Console, what: &str) 
         "older nodes would ignore it",
         "when all nodes run this version: posthousectl cluster upgrade finish",
     ))
+}
+
+/// The same for a change of a connector.
+///
+/// # Errors
+/// When older nodes would ignore one of its settings.
+pub(crate) async fn check_nodes_know(console: &Console, connector: &Connector) -> Result<(), Failure> {
+    let has_senders = connector.senders.as_ref().is_some_and(|senders| !senders.values.is_empty());
+    if has_senders || connector.old_tls() {
+        let what = if has_senders { "--sender of a connector" } else { "--old-tls" };
+        needs_new_nodes(console, Feature::ConnectorExceptions, what).await?;
+    }
+    Ok(())
 }
 
 /// Names the times of which nodes lack their records.

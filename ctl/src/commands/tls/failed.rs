@@ -6,11 +6,13 @@ use std::time::Duration;
 use posthouse_policy::advice::command;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{
-    Connector, FailedHandshake, ListCertificatesReply, ListConnectorsReply, ListFailedHandshakesReply,
-    ListFailedHandshakesRequest, ListRequest,
+    Connector, ExplainIpRequest, FailedHandshake, ListCertificatesReply, ListConnectorsReply,
+    ListFailedHandshakesReply, ListFailedHandshakesRequest, ListRequest,
 };
+use posthouse_proto::words::Need;
 
 use crate::commands::connector::lookup::connectors;
+use crate::commands::shared::exceptions::print_remedies;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Rows, ago, or_dash};
@@ -36,6 +38,14 @@ pub(super) async fn run(since: Duration, weak_only: bool, console: &Console) -> 
         let remedies = reply.handshakes.iter().filter_map(|handshake| remedy(handshake, &connectors, &tls));
         remedies.filter(|remedy| seen.insert(remedy.clone())).take(REMEDIES_MAX).for_each(|text| output::note(&text));
     }
+    let too_old = reply.handshakes.iter().filter(|handshake| handshake.needs() == Need::OldTls);
+    let attempts = too_old.map(|handshake| ExplainIpRequest {
+        ip: handshake.source.clone(),
+        port: handshake.port,
+        old_tls: true,
+        ..ExplainIpRequest::default()
+    });
+    print_remedies(&mut client, attempts).await;
     let found = reply.handshakes.iter().any(|handshake| handshake.weak || !weak_only);
     Ok(match (reply.unreachable.is_empty(), found) {
         (false, _) => Exit::Unreachable,
@@ -49,13 +59,12 @@ fn remedy(handshake: &FailedHandshake, connectors: &[Connector], tls: &ListCerti
     let FailedHandshake { source, port, .. } = handshake;
     match needed_key_type(handshake) {
         Some(key_type) => Some(other_key(connector, key_type, tls)),
-        _ if !handshake.weak => None,
-        _ if tls.endpoints.iter().any(|endpoint| endpoint.port == *port && endpoint.implicit_tls) => Some(format!(
-            "{source} is too old for port {port}, which always has TLS: set it to port 25 or 587, or see \"Devices with \
-             old TLS\" in docs/logins-and-tls.md"
-        )),
+        _ if !handshake.weak || handshake.needs() == Need::OldTls => None,
+        _ if tls.endpoints.iter().any(|endpoint| endpoint.port == *port && endpoint.implicit_tls) => {
+            Some(format!("{source} is too old for port {port}, which always has TLS: set it to port 25 or 587"))
+        }
         _ => Some(format!(
-            "{source} is too old for TLS. To serve it without TLS, with the rights that it has:\n  {}",
+            "{source} is too old even for old TLS. To serve it without TLS, with the rights that it has:\n  {}",
             without_tls(source, connector, connectors).join("\n  ")
         )),
     }

@@ -1,6 +1,6 @@
 //! `--check`: asks the cluster's `explain` about each client, with the logins, senders, recipient domains and sizes
-//! that its logs show. Only what `explain` cannot be asked is judged here: mechanisms and TLS versions that do not
-//! exist.
+//! that its logs show. Only what `explain` cannot be asked is judged here: which mechanisms and ciphers need an
+//! exception, and whether the logs prove that.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,6 +16,7 @@ use super::client::{Client, Way};
 use super::inventory::{Scope, Summary};
 use super::message::{Access, OwnDomains, Tls};
 use crate::commands::connector::lookup;
+use crate::commands::shared::exceptions::{ExceptionPlan, lacks_exception};
 use crate::console::Console;
 use crate::error::{Failure, code};
 
@@ -24,10 +25,15 @@ const NO_ADDRESS: &str = "PH-EXPLAIN-002";
 /// The directory lacks the account, or gives it no right.
 const NO_ACCOUNT: &str = "PH-DIR-006";
 const WINDOWS_MECHANISMS: [&str; 2] = ["NTLM", "GSSAPI"];
+/// What only a connector with `--auth unchecked` offers.
+const UNCHECKED_MECHANISMS: [&str; 2] = ["NTLM", "CRAM-MD5"];
+/// Not even old TLS has it.
+const SSL_3: Tls = Tls::Old("SSL 3");
 
 pub(super) struct Checker {
     cluster: crate::client::Client,
     adviser: Adviser,
+    exceptions: ExceptionPlan,
 }
 
 /// Why a client would be refused, or needs a look.
@@ -74,8 +80,9 @@ impl Checker {
             let cause = "the cluster has no accepted domain, so every client would seem to need the right to relay";
             return Err(Failure::usage("your domains are unknown", cause, "name them: --domain corp.example"));
         }
-        let adviser = Adviser::try_new(lookup::connectors(&mut cluster).await?.connectors, connector)?;
-        Ok(Self { cluster, adviser })
+        let connectors = lookup::connectors(&mut cluster).await?.connectors;
+        let exceptions = ExceptionPlan::new(&connectors);
+        Ok(Self { cluster, adviser: Adviser::try_new(connectors, connector)?, exceptions })
     }
 
     pub(super) async fn check(mut self, summary: &Summary, settled: &[RemoteIpRange]) -> Result<Findings, Failure> {
@@ -139,54 +146,84 @@ impl Checker {
             size: Some(way.largest_size),
             ..ExplainIpRequest::default()
         };
-        // TLS that is off is the cure for such a client, and no fault.
-        let old = way.tls.iter().find(|tls| matches!(tls, Tls::Old(_)));
+        // TLS that is off is a cure for such a client, and no fault.
+        let old = way.tls.iter().copied().find(|tls| matches!(tls, Tls::Old(_) | Tls::OldCipher));
         let is_cured = old.is_some() && self.lacks_tls(&request).await?;
         request.tls &= !is_cured;
-        let mut findings = self.explain(address, client, &request, way, scope).await?;
+
+        let anonymous = ExplainIpRequest { user: String::new(), ..request.clone() };
+        let is_uncheckable = UNCHECKED_MECHANISMS.contains(&mechanism);
+        let may_send_here = is_uncheckable && self.accepts(&anonymous, way).await;
+        let on_port_25 = ExplainIpRequest { port: 25, ..anonymous.clone() };
+        let unchecked_login = may_send_here || is_uncheckable && self.accepts(&on_port_25, way).await;
+        let mut findings = Vec::new();
+        if !unchecked_login {
+            findings = self.explain(address, client, &request, way, scope).await?;
+        }
+        let is_refused = findings.iter().any(|finding| finding.verdict == Verdict::Refused);
         if client.lacks_recipients && findings.is_empty() {
             let advice = Advice::words("switch on the column cs-uri-query in IIS, or ask where the client sends to");
             findings.push(Finding::new(Verdict::Unknown, "its log does not show the recipients", vec![advice]));
         }
-        if is_of_windows {
-            let why = format!("{login} logs in with {mechanism}, which the cluster does not offer");
-            let basic =
-                Advice::words("set the client to basic authentication (AUTH LOGIN), with a user name and a password");
-            findings.insert(
-                0,
-                match findings.is_empty() {
-                    true => Finding::new(
-                        Verdict::Accepted,
-                        format!("{why}; its address may send without a login"),
-                        vec![Advice::words(format!("if it does not go on without one, {}", basic.text))],
-                    ),
-                    false => Finding::new(
-                        Verdict::Refused,
-                        why,
-                        vec![basic, Advice::words("or let its address send without a login, as follows")],
-                    ),
-                },
-            );
+        if !unchecked_login && (is_of_windows || is_uncheckable) {
+            findings.insert(0, other_mechanism(login, mechanism, findings.is_empty()));
         }
-        if let Some(old) = old {
-            let why = format!("its TLS version is {}, and the cluster has only 1.2 and 1.3", old.word());
-            findings.push(match is_cured {
-                true => Finding::new(
-                    Verdict::Accepted,
-                    format!("{why}; its connector offers no TLS"),
-                    vec![Advice::words("if the device insists on TLS, switch that off")],
-                ),
-                false => Finding::new(
-                    Verdict::Refused,
-                    why,
-                    vec![
-                        Advice::words("give it a connector with --tls off, or a TLS proxy: docs/logins-and-tls.md"),
-                        Advice::words(format!("or update the device, and check with --settled {address}")),
-                    ],
-                ),
-            });
+
+        let old_tls = !is_cured && old.is_some_and(|old| old != SSL_3);
+        if let Some(old) = old.filter(|old| is_cured || *old == SSL_3) {
+            findings.push(without_tls(address, old, is_cured));
+        }
+        let session = ExplainIpRequest { old_tls, unchecked_login, ..anonymous };
+        if let Some(mut finding) = self.check_exceptions(&session, is_refused).await? {
+            // A log shows what the old server chose, not all that the client has.
+            let is_certain = old_tls && old != Some(Tls::OldCipher) || unchecked_login && !may_send_here;
+            finding.verdict = if is_certain { Verdict::Refused } else { Verdict::Unknown };
+            let mut causes = Vec::from_iter(old.filter(|_| old_tls).map(old_tls_in_words));
+            if unchecked_login {
+                causes.push(format!("{login} logs in with {mechanism}, which the cluster cannot check"));
+            }
+            finding.why = causes.join("; ");
+            findings.push(finding);
+        } else if unchecked_login && !may_send_here {
+            findings.extend(self.explain(address, client, &session, way, scope).await?);
         }
         Ok(findings)
+    }
+
+    /// A finding with the advice, if the connector lacks an exception that the session needs. A client that `is_refused`
+    /// for another reason may get another connector first.
+    async fn check_exceptions(
+        &mut self,
+        session: &ExplainIpRequest,
+        is_refused: bool,
+    ) -> Result<Option<Finding>, Failure> {
+        if !session.old_tls && !session.unchecked_login {
+            return Ok(None);
+        }
+        let reply = self.cluster.read(rpc::ExplainIp, session).await?;
+        if !lacks_exception(&reply) {
+            return Ok(None);
+        }
+
+        let steps = if is_refused { Vec::new() } else { self.exceptions.add(session, &reply) };
+        let mut advice =
+            Vec::from_iter(steps.into_iter().map(|step| Advice { text: step.condition, command: step.command }));
+        if advice.is_empty() {
+            advice.push(Advice::words("follow its other advice first, and check again"));
+        }
+        advice.push(Advice::words(format!("or test the device as it is, and check with --settled {}", session.ip)));
+        Ok(Some(Finding::new(Verdict::Unknown, "", advice)))
+    }
+
+    /// Whether the cluster accepts all messages of a session.
+    async fn accepts(&mut self, session: &ExplainIpRequest, way: &Way) -> bool {
+        for request in requests(session, way) {
+            let reply = self.cluster.read(rpc::ExplainIp, &request).await;
+            if !reply.is_ok_and(|reply| reply.verdict() == Decision::Accept) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Whether the connector of a client offers no TLS.
@@ -199,7 +236,7 @@ impl Checker {
             .any(|step| step.decision() == Decision::Reject && StepKind::parse(&step.step) == Some(StepKind::StartTls)))
     }
 
-    /// Asks about each sender, with the recipients inside and then with those outside.
+    /// The findings about the messages of a session.
     async fn explain(
         &mut self,
         address: IpAddr,
@@ -208,25 +245,18 @@ impl Checker {
         way: &Way,
         scope: &Scope,
     ) -> Result<Vec<Finding>, Failure> {
-        let mut groups: Vec<Vec<String>> =
-            [true, false].map(|is_inside| way.recipients.of(is_inside).cloned().collect()).into();
-        groups.retain(|group| !group.is_empty());
-        groups.resize(groups.len().max(1), Vec::new());
-        let mut senders: Vec<&str> = way.senders.iter().map(String::as_str).collect();
-        senders.resize(senders.len().max(1), "");
         let mut findings = Vec::new();
-        for (sender, recipients) in senders.iter().flat_map(|sender| groups.iter().map(move |group| (sender, group))) {
-            let request =
-                ExplainIpRequest { sender: (*sender).to_owned(), recipients: recipients.clone(), ..session.clone() };
+        for request in requests(session, way) {
+            let ExplainIpRequest { sender, recipients, .. } = &request;
             let reply = match self.cluster.read(rpc::ExplainIp, &request).await {
                 Ok(reply) => reply,
                 Err(failure) if failure.code() == code::CREDENTIAL_NOT_FOUND => {
                     let why = format!("the cluster does not know the login {}", session.user);
-                    return Ok(vec![Finding::new(
-                        Verdict::Refused,
-                        why,
-                        advice::create_login(&session.user, &way.senders),
-                    )]);
+                    let mut advice = advice::create_login(&session.user, &way.senders);
+                    advice.push(Advice::words(
+                        "or, if its password is lost, list its address with --auth unchecked: docs/old-devices.md",
+                    ));
+                    return Ok(vec![Finding::new(Verdict::Refused, why, advice)]);
                 }
                 Err(failure) if failure.code() == NO_ACCOUNT => {
                     let why = format!("{} cannot log in: {}", session.user, failure.cause());
@@ -272,5 +302,63 @@ impl Checker {
             }
         }
         Ok(findings)
+    }
+}
+
+/// A request for each sender, with the recipients inside and then with those outside.
+fn requests(session: &ExplainIpRequest, way: &Way) -> Vec<ExplainIpRequest> {
+    let mut groups: Vec<Vec<String>> =
+        [true, false].map(|is_inside| way.recipients.of(is_inside).cloned().collect()).into();
+    groups.retain(|group| !group.is_empty());
+    groups.resize(groups.len().max(1), Vec::new());
+    let mut senders: Vec<&str> = way.senders.iter().map(String::as_str).collect();
+    senders.resize(senders.len().max(1), "");
+
+    let pairs = senders.iter().flat_map(|sender| groups.iter().map(move |group| (sender, group)));
+    let request = |(sender, recipients): (&&str, &Vec<String>)| ExplainIpRequest {
+        sender: (*sender).to_owned(),
+        recipients: recipients.clone(),
+        ..session.clone()
+    };
+    pairs.map(request).collect()
+}
+
+/// For a mechanism that the client does not get. `is_accepted`: it would be without that mechanism.
+fn other_mechanism(login: &str, mechanism: &str, is_accepted: bool) -> Finding {
+    let why = format!("{login} logs in with {mechanism}, which the cluster does not offer");
+    let basic = Advice::words("set the client to basic authentication (AUTH LOGIN), with a user name and a password");
+    if !WINDOWS_MECHANISMS.contains(&mechanism) {
+        let advice = Advice::words(format!("unless it chooses another mechanism by itself, {}", basic.text));
+        return Finding::new(Verdict::Unknown, why, vec![advice]);
+    }
+    if is_accepted {
+        let advice = Advice::words(format!("if it does not go on without one, {}", basic.text));
+        return Finding::new(Verdict::Accepted, format!("{why}; its address may send without a login"), vec![advice]);
+    }
+    Finding::new(
+        Verdict::Refused,
+        why,
+        vec![basic, Advice::words("or let its address send without a login, as follows")],
+    )
+}
+
+/// For a client that gets no TLS. `is_off`: its connector offers none.
+fn without_tls(address: IpAddr, old: Tls, is_off: bool) -> Finding {
+    let why = old_tls_in_words(old);
+    if is_off {
+        let advice = Advice::words("if the device insists on TLS, switch that off");
+        return Finding::new(Verdict::Accepted, format!("{why}; its connector offers no TLS"), vec![advice]);
+    }
+    let update = Advice::words(format!("or update the device, and check with --settled {address}"));
+    Finding::new(Verdict::Refused, why, vec![Advice::words("give it a connector with --tls off"), update])
+}
+
+fn old_tls_in_words(old: Tls) -> String {
+    match old {
+        SSL_3 => "it has used SSL 3, which the cluster does not have".to_owned(),
+        Tls::OldCipher => {
+            "it has used a cipher of TLS 1.2 that usual connectors lack, and may have no other".to_owned()
+        }
+        old => format!("its TLS version is {}, which needs old TLS", old.word()),
     }
 }

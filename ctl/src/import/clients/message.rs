@@ -65,6 +65,8 @@ pub(super) enum Tls {
     None,
     /// A version that the cluster does not have.
     Old(&'static str),
+    /// TLS 1.2 with a cipher that only old TLS has. The client may have others too.
+    OldCipher,
     Current(&'static str),
     /// The log does not have the version.
     Unnamed,
@@ -83,10 +85,29 @@ impl Tls {
         }
     }
 
+    /// With the cipher that OpenSSL names, such as `AES128-SHA256`.
+    pub(super) fn with_cipher(self, cipher: &str) -> Self {
+        self.unless(cipher.starts_with("ECDHE-") && (cipher.contains("-GCM-") || cipher.contains("-CHACHA20")))
+    }
+
+    /// With what Exchange logs: `… encryption algorithm CALG_AES_256 with strength 256 bits, MAC hash algorithm
+    /// CALG_SHA_384 with strength 0 bits and key exchange algorithm CALG_ECDH_EPHEM …`. Only GCM has a MAC of 0 bits.
+    pub(super) fn with_algorithms(self, line: &str) -> Self {
+        let after = |words: &str| line.split_once(words).map(|(_, rest)| rest);
+        let has_ecdhe = after("key exchange algorithm ").is_none_or(|rest| rest.starts_with("CALG_ECDH"));
+        let has_gcm = after("MAC hash algorithm ").is_none_or(|rest| rest.split(' ').nth(3) == Some("0"));
+        self.unless(has_ecdhe && has_gcm)
+    }
+
+    fn unless(self, has_current_cipher: bool) -> Self {
+        if self == Self::Current("1.2") && !has_current_cipher { Self::OldCipher } else { self }
+    }
+
     pub(super) fn word(self) -> &'static str {
         match self {
             Self::None => "no",
             Self::Old(version) | Self::Current(version) => version,
+            Self::OldCipher => "1.2",
             Self::Unnamed => "yes",
         }
     }
@@ -157,4 +178,25 @@ pub(super) fn domain(text: &str) -> Result<String, String> {
 pub(super) fn address(text: &str) -> Result<IpAddr, Damage> {
     let bare = text.split('%').next().unwrap_or_default().trim();
     bare.parse::<IpAddr>().map(|address| address.to_canonical()).map_err(|_| Damage::Address(short(text)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exchange_names_gcm_by_a_mac_of_no_bits() {
+        for (mac_bits, exchange, expected) in [
+            (0, "CALG_ECDH_EPHEM", Tls::Current("1.2")),
+            (384, "CALG_ECDH_EPHEM", Tls::OldCipher),
+            (0, "CALG_RSA_KEYX", Tls::OldCipher),
+        ] {
+            let line = format!(
+                "TLS protocol SP_PROT_TLS1_2_SERVER negotiation succeeded using bulk encryption algorithm CALG_AES_256 with \
+                 strength 256 bits, MAC hash algorithm CALG_SHA_384 with strength {mac_bits} bits and key exchange \
+                 algorithm {exchange} with strength 384 bits"
+            );
+            assert_eq!(Tls::Current("1.2").with_algorithms(&line), expected, "{line}");
+        }
+    }
 }

@@ -205,10 +205,11 @@ impl PostfixLog {
                 let has_tls = text.contains(" starttls=") && !text.contains(" starttls=0");
                 inventory.add_tls(&source, at, if has_tls { Tls::Unnamed } else { Tls::None });
             }
-        } else if let Some((before, _)) =
+        } else if let Some((before, cipher)) =
             text.split_once(" with cipher ").filter(|_| text.contains("TLS connection established"))
         {
-            self.session(line).into_iter().for_each(|session| session.tls = before.rsplit(' ').next().map(Tls::named));
+            let tls = before.rsplit(' ').next().map(|version| Tls::named(version).with_cipher(cipher));
+            self.session(line).into_iter().for_each(|session| session.tls = tls);
         } else if let Some(helo) = between(text, " helo=<", ">") {
             self.session(line).into_iter().for_each(|session| session.helo = short(helo));
         }

@@ -75,7 +75,9 @@ impl ProtocolLog {
             ("*", context) => {
                 let version =
                     context.strip_prefix("TLS protocol ").filter(|rest| rest.contains("negotiation succeeded"));
-                session.tls = version.and_then(|rest| rest.split(' ').next()).map(Tls::named).or(session.tls);
+                if let Some(version) = version.and_then(|rest| rest.split(' ').next()) {
+                    session.tls = Some(Tls::named(version).with_algorithms(context));
+                }
             }
             _ => {}
         }

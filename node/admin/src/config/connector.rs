@@ -34,6 +34,11 @@ pub(super) fn merge(
     let ranges = from.remote_ip_ranges.as_ref().map(|list| convert::ranges(&list.values)).transpose()?;
     let base = found.map_or_else(|| ReceiveConnector::new(from.name.clone()), |old| (*old.value).clone());
     let mut connector = connector_fields::merge_connector(base, from)?;
+    // Old TLS gets a key of its own, unless the request names a certificate.
+    let had_old_tls = found.is_some_and(|old| old.value.old_tls);
+    if connector.old_tls && !had_old_tls && from.tls_certificate_name.is_none() {
+        connector.tls_certificate_name = None;
+    }
     connector_fields::check_ranges_are_whole(state, from)?;
     if let Some(wanted) = from.tls_certificate_name.as_deref().filter(|wanted| !wanted.is_empty()) {
         connector.tls_certificate_name = Some(super::tls::certificate_name(state, wanted)?);

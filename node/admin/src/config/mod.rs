@@ -11,7 +11,6 @@ pub(super) mod directory;
 pub(super) mod dkim;
 pub(super) mod domain;
 pub(super) mod explain;
-mod explain_session;
 pub(super) mod history;
 pub(super) mod https_proxy;
 pub(super) mod oidc_settings;

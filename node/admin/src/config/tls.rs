@@ -12,6 +12,7 @@ use posthouse_core::tls::{certified_key, client_authorities, issue_certificate};
 use posthouse_policy::advice::Warning;
 use posthouse_policy::state::{Certificate, CertificateName, Change, ClusterState, SecretName, StateView, Versioned};
 use posthouse_proto::problem::{Exit, code};
+use posthouse_proto::words::Need;
 use posthouse_proto::{rpc, v1};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
@@ -356,6 +357,7 @@ pub(crate) async fn failed_handshakes(
             server_name: entry.hello.server_name.unwrap_or_default(),
             error: entry.error,
             needs_key_type: entry.needs_key_type.unwrap_or_default().to_owned(),
+            needs: if entry.needs_old_tls { Need::OldTls.into() } else { String::new() },
             count: entry.count,
             first_at: rfc3339(entry.first_at_ms),
             last_at: rfc3339(entry.last_at_ms),

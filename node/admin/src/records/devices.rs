@@ -176,6 +176,7 @@ fn device_out((address, device): (IpAddr, Device)) -> v1::Device {
         counts[..counts.iter().rposition(|count| *count > 0 || nodes.len() > 1).map_or(0, |at| at + 1)].to_vec()
     };
     let last_refusal = last_refusal.map(|refusal| refusal_out(&refused_by, Arc::unwrap_or_clone(refusal)));
+    let claimed_user = last_message.as_ref().map(|last| last.claimed_user.clone()).unwrap_or_default();
     let (helo, sender, connector, user, last_sent) = match (last_message, last_refusal.clone()) {
         (Some(last), _) => (last.helo, last.sender, last.connector, last.user, rfc3339(last.at_ms)),
         (None, Some(last)) => (last.helo, last.sender, last.connector, last.user, String::new()),
@@ -187,6 +188,7 @@ fn device_out((address, device): (IpAddr, Device)) -> v1::Device {
         sender,
         connector,
         user,
+        claimed_user,
         first_seen: rfc3339(first_ms),
         last_seen: rfc3339(last_ms),
         last_sent,
@@ -214,13 +216,19 @@ fn is_refused(device: &v1::Device, since: &str) -> bool {
     })
 }
 
-/// Whether the last attempt of a device, which was refused for its address, would be accepted now.
+/// Whether the last attempt of a device, which was refused for its address or lacked an exception, would be
+/// accepted now.
 fn is_allowed_now(context: &Context, view: &StateView, device: &v1::Device) -> Option<bool> {
-    let refusal = device.last_refusal.as_ref().filter(|refusal| is_about_address(refusal))?;
+    let refusal =
+        device.last_refusal.as_ref().filter(|refusal| is_about_address(refusal) || !refusal.needs.is_empty())?;
     let local = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), u16::try_from(refusal.port).ok()?);
     let connector = view.table.find(local, device.address.parse().ok()?, now_ms())?.connector;
     // The whole test would be too slow for the thousands of addresses of a port scan.
-    if connector.name == refusal.connector && !connector.relays_anonymously() {
+    let may_have_changed = match refusal.needs.parse() {
+        Ok(exception) => connector.grants(exception),
+        Err(_) => connector.name != refusal.connector || connector.relays_anonymously(),
+    };
+    if !may_have_changed {
         return Some(false);
     }
     let request = attempt(&device.address, Some(refusal));

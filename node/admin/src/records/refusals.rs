@@ -64,5 +64,6 @@ pub(super) fn refusal_out(node: &str, refusal: Refusal) -> v1::Refusal {
         cause: refusal.cause,
         left_out: refusal.left_out,
         is_tls: refusal.is_tls,
+        needs: refusal.needs.map(|exception| exception.to_string()).unwrap_or_default(),
     }
 }

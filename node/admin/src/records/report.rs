@@ -203,6 +203,7 @@ fn row_out(period: &Range<i64>, label: &str, name: &[u8], counts: &Counts) -> v1
         accepted_messages: counts[Count::Messages],
         accepted_messages_with_tls: counts[Count::MessagesWithTls],
         accepted_messages_with_tls13: counts[Count::MessagesWithTls13],
+        accepted_messages_with_old_tls: counts[Count::MessagesWithOldTls],
         device_name: String::new(),
         accepted_recipients: counts[Count::Recipients],
         accepted_bytes: counts[Count::Bytes],

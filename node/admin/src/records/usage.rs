@@ -82,7 +82,7 @@ pub(crate) async fn leniencies(
         if let UsageKey::Leniency(connector, leniency, source) = key
             && wanted(&connector)
         {
-            add((connector.to_string(), leniency.as_str().to_owned(), source.to_string()), usage);
+            add((connector.to_string(), leniency.to_owned(), source.to_string()), usage);
         }
     }
     let mut uses: Vec<v1::LeniencyUse> = known

@@ -396,7 +396,7 @@ async fn a_public_address_that_was_never_seen_is_a_warning() {
     let site = Site::start(dir.path()).await;
     site.connector("printers", true, &["172.16.1.1"]).await;
     let (helo, sender, connector, user) = Default::default();
-    let message = LastMessage { at_ms: now_ms(), helo, sender, connector, user };
+    let message = LastMessage { at_ms: now_ms(), helo, sender, connector, user, ..LastMessage::default() };
     site.member.context.journal.devices.count_message("203.0.113.8".parse().unwrap(), message, false, Vec::new());
     for (address, warns) in
         [("203.0.113.9", true), ("2001:db8::9", true), ("203.0.113.8", false), ("172.16.1.9", false)]

@@ -48,6 +48,10 @@ fn decide(view: &StateView, source: IpAddr, submission: &Submission, part: Part)
     let tls = submission.is_tls
         && (connector.offers_tls() || services.any(|service| service.port == port && service.implicit_tls));
 
+    if let Some(lost) = submission.needs.iter().find(|exception| !connector.grants(**exception)) {
+        return Err(refused(format!("it would lack {}", lost.flags())));
+    }
+
     let mailbox = Mailbox::parse_utf8(&submission.sender).ok();
     let own_address = SenderRule(mailbox.iter().cloned().map(SenderPattern::Address).collect());
     let credential = match &submission.login {
@@ -123,6 +127,7 @@ pub(super) fn assumed_submissions(view: &StateView, source: IpAddr, device: &Dev
                 local: SocketAddr::new(binding.addr, binding.port),
                 is_tls: connector.require_tls || login.is_some() && !connector.offers_auth(false),
                 login: login.clone(),
+                needs: Vec::new(),
                 sender: last.sender.clone(),
                 domain: domain.clone(),
                 is_outside: domain == OUTSIDE,

@@ -47,6 +47,8 @@ fn is_connector_stricter(old: &ReceiveConnector, new: &ReceiveConnector) -> bool
         || old.bindings.iter().any(|binding| !new.bindings.contains(binding))
         || [false, true].into_iter().any(|tls| old.takes_passwords(tls) && !new.takes_passwords(tls))
         || !old.auth_mechanism.is_subset(&new.auth_mechanism)
+        || old.old_tls && !new.old_tls
+        || is_narrower(&old.senders.0, &new.senders.0)
         || !old.permission_groups.is_subset(&new.permission_groups)
         || !old.rights.is_subset(&new.rights)
         || !new.denied_recipient_domains.is_subset(&old.denied_recipient_domains)

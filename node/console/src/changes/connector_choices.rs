@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 use posthouse_client::connector::values;
-use posthouse_client::shortcuts::{ANONYMOUS_RELAY, Auth, Policy, Relay, Shortcuts, has, is_anonymous, offers_login};
+use posthouse_client::shortcuts::{Auth, Policy, Relay, Shortcuts, UNCHECKED, has, offers_login};
 use posthouse_policy::connector::AuthMechanism;
 use posthouse_proto::v1;
 
@@ -10,7 +10,8 @@ use crate::failure::Failure;
 use crate::visit::Visit;
 
 /// The settings that have a field among the plain choices, under their own names.
-const DIRECT: [&str; 6] = [
+const DIRECT: [&str; 7] = [
+    "senders",
     "allowed_recipient_domains",
     "denied_recipient_domains",
     "max_message_size",
@@ -24,10 +25,12 @@ const CERTIFICATE: &str = AuthMechanism::ClientCertificate.as_str();
 
 pub(super) struct Choices<'a> {
     pub(super) ports: Vec<&'a str>,
-    /// A word of `--relay`, or `custom` for rights that fit none of them.
+    /// A word of `--relay`.
     pub(super) relay: &'a str,
     pub(super) offers_tls: bool,
     pub(super) requires_tls: bool,
+    pub(super) has_old_tls: bool,
+    pub(super) has_unchecked_logins: bool,
     pub(super) has_passwords: bool,
     pub(super) has_clear_passwords: bool,
     pub(super) has_certificates: bool,
@@ -40,12 +43,13 @@ fn port_of(binding: &str) -> &str {
 impl<'a> Choices<'a> {
     pub(super) fn of(connector: &'a v1::Connector) -> Self {
         let offers = |word: &str| has(values(&connector.auth_mechanism), word);
-        let is_custom = values(&connector.rights).iter().any(|right| is_anonymous(right) && right != ANONYMOUS_RELAY);
         Self {
             ports: values(&connector.bindings).iter().map(|binding| port_of(binding)).collect(),
-            relay: if is_custom { "custom" } else { &connector.relay },
+            relay: &connector.relay,
             offers_tls: offers("tls"),
             requires_tls: connector.require_tls(),
+            has_old_tls: connector.old_tls(),
+            has_unchecked_logins: offers(UNCHECKED),
             has_passwords: PASSWORDS.into_iter().any(offers),
             has_clear_passwords: offers(PASSWORDS[0]) && !offers(ONLY_UNDER_TLS),
             has_certificates: offers(CERTIFICATE),
@@ -60,6 +64,8 @@ impl<'a> Choices<'a> {
             relay: visit.params.or("relay", self.relay),
             offers_tls: is_on("offers_tls", self.offers_tls),
             requires_tls: is_on("requires_tls", self.requires_tls),
+            has_old_tls: is_on("has_old_tls", self.has_old_tls),
+            has_unchecked_logins: is_on("unchecked_logins", self.has_unchecked_logins),
             has_passwords: is_on("passwords", self.has_passwords),
             has_clear_passwords: is_on("clear_passwords", self.has_clear_passwords),
             has_certificates: is_on("certificates", self.has_certificates),
@@ -84,6 +90,7 @@ pub(super) fn settings(visit: &Visit, connector: &v1::Connector) -> Result<Vec<(
         ("permission_groups", permission_groups.join(", ")),
         ("rights", rights.join(", ")),
         ("require_tls", after.requires_tls.to_string()),
+        ("old_tls", (after.has_old_tls && after.offers_tls).to_string()),
     ];
     all.extend(DIRECT.into_iter().filter_map(|name| match visit.params.exact(name)?.trim() {
         "" if name.starts_with("recipients_per_") => Some((name, "unlimited".to_owned())),
@@ -103,6 +110,7 @@ fn policy(connector: &v1::Connector, before: &Choices<'_>, after: &Choices<'_>) 
     };
     offer("tls", after.offers_tls);
     offer(CERTIFICATE, after.has_certificates);
+    offer(UNCHECKED, after.has_unchecked_logins);
     if (after.has_passwords, after.has_clear_passwords) != (before.has_passwords, before.has_clear_passwords) {
         offer(PASSWORDS[0], after.has_passwords);
         offer(ONLY_UNDER_TLS, after.has_passwords && !after.has_clear_passwords);
@@ -118,7 +126,6 @@ fn policy(connector: &v1::Connector, before: &Choices<'_>, after: &Choices<'_>) 
     if after.relay != before.relay {
         let relay =
             Relay::from_str(after.relay, false).map_err(|cause| Failure::invalid("\"To whom\" is not valid", cause))?;
-        policy.rights.retain(|right| !is_anonymous(right));
         policy.apply_relay(Shortcuts { relay: Some(relay), ..Shortcuts::default() })?;
     }
     Ok(policy)

@@ -130,11 +130,11 @@ impl Facts<'_> {
                 (radio(self.visit, choice("external"), "Anyone", "Exchange calls this anonymous relay."))
                 (radio(self.visit, choice("internal"), stopping("Only your domains", self.used.stopped_by_own_domains), &cut(&names, 120)))
                 (radio(self.visit, choice("none"), stopping("Nobody without a login", self.used.stopped_by_login), ""))
-                @if self.choices.relay == "custom" { (radio(self.visit, choice("custom"), "Custom", "The rights under All settings stay as they are.")) }
             }
             div.fields {
                 (self.direct(Field::new("allowed_recipient_domains", "Only these domains", "empty: all")))
                 (self.direct(Field::new("denied_recipient_domains", "Never these domains", "empty: none")))
+                (self.direct(Field::new("senders", "Only from these senders", "such as @corp.example; empty: any")))
             }
         }
     }
@@ -144,21 +144,23 @@ impl Facts<'_> {
         let hint = named.map(|found| {
             format!("With the certificate {}, valid until {}", found.name, local(&found.not_after, "%-d %B %Y"))
         });
-        let Choices { offers_tls, requires_tls, .. } = self.choices;
+        let Choices { offers_tls, requires_tls, has_old_tls, .. } = self.choices;
         html! { fieldset {
             legend.unseen { "TLS" }
             (tick(self.visit, "offers_tls", "Offer TLS", &hint.unwrap_or_default(), offers_tls))
             div.under { (tick(self.visit, "requires_tls", stopping("Refuse messages without TLS", self.used.stopped_by_tls), "", requires_tls)) }
+            div.under { (tick(self.visit, "has_old_tls", "Accept old TLS", "TLS 1.0 to 1.2 with old ciphers, for devices that have nothing newer", has_old_tls)) }
         } }
     }
 
     fn logins(&self) -> Html {
-        let Choices { has_passwords, has_clear_passwords, has_certificates, .. } = self.choices;
+        let Choices { has_passwords, has_clear_passwords, has_certificates, has_unchecked_logins, .. } = self.choices;
         html! { fieldset {
             legend.unseen { "Logins" }
             (tick(self.visit, "passwords", "User name and password", "Device logins and accounts of Active Directory", has_passwords))
             div.under { (tick(self.visit, "clear_passwords", "Also without TLS", "The password then crosses the network unprotected", has_clear_passwords)) }
             (tick(self.visit, "certificates", "Client certificate", "", has_certificates))
+            (tick(self.visit, "unchecked_logins", "Or any login, unchecked", "For devices that insist on a login. It proves nothing, and gives no right", has_unchecked_logins))
         } }
     }
 

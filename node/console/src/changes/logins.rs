@@ -1,7 +1,7 @@
 //! Changes of the logins of devices. The history does not keep their past, so an undo is the opposite change.
 
 use maud::{Html, html};
-use posthouse_client::connector::auth_word;
+use posthouse_client::connector::has_logins;
 use posthouse_client::words::{Tone, or_dash};
 use posthouse_policy::connector::SenderPattern;
 use posthouse_policy::credential::Credential;
@@ -27,7 +27,7 @@ const FIRST: [&str; 4] = ["senders", "note", "source_ranges", "connectors"];
 
 async fn fields(visit: &Visit, first: Html, object: &Value) -> Result<Html, Failure> {
     let connectors = visit.connectors().await?;
-    let with_logins = connectors.iter().filter(|connector| auth_word(connector) != "-");
+    let with_logins = connectors.iter().filter(|connector| has_logins(connector));
     let with_logins: Vec<&str> = with_logins.map(|connector| connector.name.as_str()).collect();
     let field = |setting: &Setting| {
         let (name, value) = (control_name(setting), &text_of(setting, object));

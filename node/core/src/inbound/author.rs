@@ -7,7 +7,7 @@ use posthouse_smtp::mail::header_fields::values_of;
 use posthouse_smtp::mail::{Mailbox, ReversePath, decoded_words};
 
 /// Whether `From` names an author that the sender of `reverse_path` may not send as.
-pub(super) fn is_foreign(
+pub(crate) fn is_foreign(
     header: &[u8],
     reverse_path: &ReversePath,
     may_send_as: impl Fn(&ReversePath) -> bool,

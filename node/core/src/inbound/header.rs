@@ -150,7 +150,7 @@ fn unknown_client(dialled: IpAddr) -> SocketAddr {
 }
 
 /// The local address of the connection. Only a wildcard socket needs a system call for it.
-fn dialled(tcp: &TcpStream, peer: SocketAddr, door: ListenerInfo) -> IpAddr {
+pub(super) fn dialled(tcp: &TcpStream, peer: SocketAddr, door: ListenerInfo) -> IpAddr {
     let asked = || tcp.local_addr().map_or_else(|_| peer.ip(), |local| local.ip());
     door.address.unwrap_or_else(asked).to_canonical()
 }

@@ -24,16 +24,16 @@ pub(super) fn of(connector: &ReceiveConnector) -> Leniencies {
     Leniency::ALL.into_iter().filter(forgives).collect()
 }
 
-/// Counts one use.
-pub(super) fn count(usages: &UsageTracker, leniency: Leniency, source: IpAddr, connector: &str, session_id: &str) {
-    counter!(LENIENCIES, "leniency" => leniency.as_str(), "connector" => connector.to_owned()).increment(1);
+/// Counts one use of a leniency or an exception, by its name.
+pub(super) fn count(usages: &UsageTracker, leniency: &'static str, source: IpAddr, connector: &str, session_id: &str) {
+    counter!(LENIENCIES, "leniency" => leniency, "connector" => connector.to_owned()).increment(1);
     let uses = usages.count_leniency(connector, leniency, source, now_ms());
     if is_power_of_ten(uses) {
         tracing::info!(
             source.addr = %source,
             connector,
             session.id = session_id,
-            leniency = leniency.as_str(),
+            leniency,
             uses,
             "device needs a leniency"
         );

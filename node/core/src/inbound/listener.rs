@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::counter;
-use posthouse_policy::connector::{Match, ReceiveConnector, RemoteIpRange};
+use posthouse_policy::connector::Match;
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::Scope;
@@ -14,14 +14,14 @@ use posthouse_runtime::system::TcpStream;
 use posthouse_smtp::mail::{Reply, reply};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::driver;
 use super::header::{self, PeerInfo, ProxyHeaderPolicy};
 use super::intake::Gate;
 use super::metrics_names::{CONNECTIONS, count_limit, count_refusals};
-use super::opening::{Opened, connector_tls, server_tls, transcript};
+use super::opening::{Opened, connector_tls, old_server_tls, server_tls, transcript};
 use super::prefixed::Prefixed;
 use super::{Bound, ListenerInfo, SESSIONS_MAX, Shared};
 use crate::records::protocol_log::Transcript;
@@ -112,17 +112,18 @@ async fn refuse_unready(
     let session_id = header::new_session_id();
     tracing::debug!(%peer, session.id = %session_id, %reason, "connection refused: this node is not ready");
     // A front tries another node if it gets no byte. Other peers do not, so the device gets a reply.
-    let (source, rest) = match policy {
+    let (source, dialled, rest) = match policy {
         ProxyHeaderPolicy::Signed => return,
-        ProxyHeaderPolicy::Forbidden => (peer, Vec::new()),
+        ProxyHeaderPolicy::Forbidden => (peer, header::dialled(&tcp, peer, door), Vec::new()),
         ProxyHeaderPolicy::Required => {
             match header::read_proxy_header(shared, view, &mut tcp, peer, policy, door).await {
-                Some(peer_info) if !peer_info.probe => (peer_info.source, peer_info.rest),
+                Some(peer_info) if !peer_info.probe => (peer_info.source, peer_info.dialled, peer_info.rest),
                 _ => return,
             }
         }
     };
-    let tls = door.implicit_tls.then(Wanted::default);
+    let found = choose_connector(view, SocketAddr::new(dialled, door.service_port), source.ip());
+    let tls = door.implicit_tls.then(|| found.as_ref().map_or_else(RefusalTls::default, RefusalTls::of));
     // Fronts check it all the time. Without the newest state it cannot tell a new front from a device.
     let may_be_front = view.state.facts.is_none() || policy == ProxyHeaderPolicy::Forbidden && is_catching_up;
     let from = if may_be_front { None } else { Some((source, door.service_port)) };
@@ -133,9 +134,8 @@ async fn refuse_unready(
 /// Finds the connector for a client. One without a known address has the rights of strangers: only a range of all
 /// addresses includes it.
 pub(super) fn choose_connector(view: &StateView, local: SocketAddr, source: IpAddr) -> Option<Match> {
-    let all = [RemoteIpRange::all_v4(), RemoteIpRange::all_v6()];
     let found = view.table.find(local, source, now_ms())?;
-    (!source.is_unspecified() || all.contains(&found.range)).then_some(found)
+    (!source.is_unspecified() || found.range.is_all()).then_some(found)
 }
 
 /// Chooses the connector, checks its limits and runs the session.
@@ -151,22 +151,23 @@ async fn serve(
     let ListenerInfo { service_port, implicit_tls, .. } = door;
     let local = SocketAddr::new(peer_info.dialled, service_port);
     let found = choose_connector(view, local, peer_info.source.ip());
-    let Some(Match { connector, range, expired }) = found else {
+    let Some(found) = found else {
         // A check by a balancer that does not send its own address.
         if peer_info.source.ip().is_unspecified() {
             return driver::probe(shared, tcp, peer_info, implicit_tls, ended).await;
         }
         counter!(CONNECTIONS, "connector" => "", "result" => "no_connector").increment(1);
         let PeerInfo { rest, session_id, source, .. } = peer_info;
-        let (tls, from) = (implicit_tls.then(Wanted::default), Some((source, service_port)));
+        let (tls, from) = (implicit_tls.then(RefusalTls::default), Some((source, service_port)));
         let refused = Refused { tcp, rest, tls, session_id, connector: "", from };
         refused.tell(shared, reply::service_not_available(), "no connector has this address".to_owned(), None).await;
         return;
     };
+    let Match { connector, range, expired } = found.clone();
     // Counted even if a limit refuses the connection, because the allowlist entry is in use.
     shared.options.usages.count_connection(&connector.name, range, now_ms());
     let Ok(_place) = shared.places.try_acquire() else {
-        return refuse_full(shared, tcp, peer_info, door, &connector).await;
+        return refuse_full(shared, tcp, peer_info, door, &found).await;
     };
     let peer_source = peer_info.source;
     let (source, source_port) = (peer_source.ip(), peer_source.port());
@@ -198,7 +199,7 @@ async fn serve(
             count_limit(&connector.name, refusal.reason());
             counter!(CONNECTIONS, "connector" => connector.name.clone(), "result" => "limit").increment(1);
             let (name, session_id) = (&connector.name, opened.session_id.clone());
-            let (tls, from) = (implicit_tls.then(|| connector_tls(connector)), Some((peer_source, service_port)));
+            let (tls, from) = (implicit_tls.then(|| RefusalTls::of(&found)), Some((peer_source, service_port)));
             let refused = Refused { tcp, rest, tls, session_id, connector: name, from };
             refused.tell(shared, refusal.reply(), refusal.to_string(), transcript(shared, &opened)).await;
             return;
@@ -210,13 +211,8 @@ async fn serve(
 }
 
 /// Refuses a client because this node has all the sessions that it can have.
-async fn refuse_full(
-    shared: &Shared,
-    tcp: TcpStream,
-    peer_info: PeerInfo,
-    door: ListenerInfo,
-    connector: &ReceiveConnector,
-) {
+async fn refuse_full(shared: &Shared, tcp: TcpStream, peer_info: PeerInfo, door: ListenerInfo, found: &Match) {
+    let connector = &found.connector;
     let cause = match shared.options.sessions_max {
         SESSIONS_MAX => format!("the node has its maximum of {SESSIONS_MAX} sessions"),
         most => format!("the node's limit of open files allows only {most} sessions"),
@@ -228,7 +224,7 @@ async fn refuse_full(
         return;
     }
     let PeerInfo { rest, session_id, source, .. } = peer_info;
-    let (tls, from) = (door.implicit_tls.then(|| connector_tls(connector)), Some((source, door.service_port)));
+    let (tls, from) = (door.implicit_tls.then(|| RefusalTls::of(found)), Some((source, door.service_port)));
     let refused = Refused { tcp, rest, tls, session_id, connector: &connector.name, from };
     refused.tell(shared, reply::too_many_connections(), cause, None).await;
 }
@@ -239,12 +235,25 @@ struct Refused<'a> {
     /// Bytes read beyond the PROXY header.
     rest: Vec<u8>,
     /// The certificate to use, on a socket with implicit TLS.
-    tls: Option<Wanted<'a>>,
+    tls: Option<RefusalTls<'a>>,
     session_id: String,
     /// Empty if no connector matched.
     connector: &'a str,
     /// The client, and the service that it used. None: the refusal is not kept.
     from: Option<(SocketAddr, u16)>,
+}
+
+/// The handshake before a refusal.
+#[derive(Default)]
+struct RefusalTls<'a> {
+    wanted: Wanted<'a>,
+    is_old: bool,
+}
+
+impl<'a> RefusalTls<'a> {
+    fn of(found: &'a Match) -> Self {
+        Self { wanted: connector_tls(&found.connector), is_old: found.connector.old_tls && !found.expired }
+    }
 }
 
 impl Refused<'_> {
@@ -268,24 +277,35 @@ impl Refused<'_> {
                 cause,
                 left_out: 0,
                 is_tls: false,
+                needs: None,
             });
         }
         refusal.with_suffix(&format!("[{}]", self.session_id)).write_to(&mut bytes, true);
         count_refusals(self.connector, &bytes);
-        let told = async {
-            let Some(wanted) = self.tls else { return send_refusal(self.tcp, &bytes, transcript).await };
-            let config = if shared.refusal_handshakes.is_due() { server_tls(shared, wanted) } else { None };
-            let Some(config) = config else {
-                if let Some(mut transcript) = transcript {
-                    transcript.close("refused without a reply");
-                }
-                return Ok(());
-            };
-            let encrypted = TlsAcceptor::from(config).accept(Prefixed::new(self.rest, self.tcp)).await?;
-            send_refusal(encrypted, &bytes, transcript).await
+        // The connection is closed whatever happens to the reply.
+        let Some(RefusalTls { wanted, is_old }) = self.tls else {
+            let _ = timeout(REFUSAL_TIMEOUT, send_refusal(self.tcp, &bytes, transcript)).await;
+            return;
         };
-        // The connection is closed either way.
-        let _ = tokio::time::timeout(REFUSAL_TIMEOUT, told).await;
+        let stream = Prefixed::new(self.rest, self.tcp);
+        let is_due = shared.refusal_handshakes.is_due();
+        if is_due
+            && is_old
+            && let Ok(_place) = shared.old_tls_refusals.try_acquire()
+            && let Some(server) = old_server_tls(shared, wanted).await
+        {
+            let told = async { send_refusal(server.accept(stream).await?, &bytes, transcript).await };
+            let _ = timeout(driver::OLD_HANDSHAKE_TIMEOUT, told).await;
+        } else if is_due
+            && !is_old
+            && let Some(config) = server_tls(shared, wanted)
+        {
+            let told =
+                async { send_refusal(TlsAcceptor::from(config).accept(stream).await?, &bytes, transcript).await };
+            let _ = timeout(REFUSAL_TIMEOUT, told).await;
+        } else if let Some(mut transcript) = transcript {
+            transcript.close("refused without a reply");
+        }
     }
 }
 

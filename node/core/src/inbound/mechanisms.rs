@@ -1,11 +1,14 @@
 //! Which SASL mechanisms a connector's sessions offer, the strongest first.
 
-use posthouse_policy::connector::ReceiveConnector;
-use posthouse_smtp::smtp::Mechanism;
+use posthouse_policy::connector::{Exception, ReceiveConnector};
+use posthouse_smtp::smtp::{Mechanism, unchecked};
 
 /// The mechanisms for a connection with or without TLS. The session leaves out those that need a channel binding or a
 /// client certificate if the connection has none.
 pub(super) fn mechanisms(connector: &ReceiveConnector, tls: bool) -> Vec<Mechanism> {
+    if connector.grants(Exception::UncheckedLogin) {
+        return unchecked::MECHANISMS.to_vec();
+    }
     let (passwords, scram) = (connector.takes_passwords(tls), connector.offers_scram(tls));
     let certificate = connector.offers_client_certificate(tls);
     let offered = [

@@ -2,7 +2,7 @@
 //! means the device here, never the front. Policy is decided by `connector` on the newest state.
 
 mod authenticate;
-mod author;
+pub(crate) mod author;
 mod driver;
 mod front_clocks;
 mod front_keys;
@@ -66,6 +66,8 @@ use metrics_names::Counters;
 pub const SESSIONS_MAX: usize = 16_384;
 /// Connections besides the sessions: checks by fronts, and clients that are refused.
 const OTHER_CONNECTIONS_MAX: usize = 64;
+/// Refused clients among these that are in a handshake of old TLS, which can take a minute.
+const OLD_TLS_REFUSALS_MAX: usize = 8;
 
 /// A state that a quorum confirmed within this time counts as the newest.
 pub const STATE_FRESH: Duration = Duration::from_secs(5);
@@ -169,6 +171,7 @@ struct Shared {
     unknown_key: header::UnknownKey,
     other_time: header::OtherTime,
     refusal_handshakes: listener::RefusalHandshakeLimit,
+    old_tls_refusals: Semaphore,
     counters: Counters,
 }
 
@@ -270,6 +273,7 @@ impl Inbound {
             unknown_key: header::UnknownKey::default(),
             other_time: header::OtherTime::default(),
             refusal_handshakes: listener::RefusalHandshakeLimit::default(),
+            old_tls_refusals: Semaphore::new(OLD_TLS_REFUSALS_MAX),
             counters: Counters::new(),
             options,
         });

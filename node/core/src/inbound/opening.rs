@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_policy::connector::{
-    self, Principal, ProtocolLoggingLevel, ReceiveConnector, RemoteIpRange, effective_rights,
+    self, Exception, Principal, ProtocolLoggingLevel, ReceiveConnector, RemoteIpRange, effective_rights,
 };
 use posthouse_policy::state::Feature;
 use posthouse_runtime::clock::now_ms;
@@ -18,7 +18,7 @@ use super::mechanisms::mechanisms;
 use super::metrics_names::Taken;
 use crate::records::protocol_log::{Transcript, TranscriptLevel};
 use crate::records::sessions::SessionFacts;
-use crate::tls::Wanted;
+use crate::tls::{OldTlsServer, Wanted};
 
 /// A connection that matched a receive connector.
 pub(super) struct Opened {
@@ -42,6 +42,24 @@ pub(super) struct Opened {
     pub(super) is_fresh: bool,
     /// Metrics of the connector.
     pub(super) taken: Taken,
+}
+
+impl Opened {
+    /// Whether the handshake is one of old TLS. An expired range lists no address.
+    pub(super) fn has_old_tls(&self) -> bool {
+        self.connector.old_tls && !self.expired
+    }
+}
+
+/// The same as [`server_tls`], for a connector with old TLS.
+pub(super) async fn old_server_tls(shared: &Shared, wanted: Wanted<'_>) -> Option<OldTlsServer> {
+    match shared.options.tls.old_server(&shared.view(), wanted).await {
+        Ok(found) => found,
+        Err(error) => {
+            tracing::error!(%error, "a server certificate cannot be used for old TLS");
+            None
+        }
+    }
 }
 
 /// The TLS configuration for a connector; `None` if no certificate can be used.
@@ -77,6 +95,12 @@ pub(super) fn session_config(shared: &Shared, opened: &Opened, has_certificate: 
     config.completes_recipients |= !view.state.aliases.is_empty();
     config.xclient = shared.options.xclient.trusted.iter().any(|peer| peer.contains(opened.source));
     configure(&mut config, &opened.connector, opened.implicit_tls, has_certificate);
+    // An expired range lists no address.
+    if opened.expired && config.unchecked_nonce.is_some() {
+        config.unchecked_nonce = None;
+        config.auth_plaintext.clear();
+        config.auth_tls.clear();
+    }
     config
 }
 
@@ -110,6 +134,7 @@ pub fn configure(config: &mut SessionConfig, c: &ReceiveConnector, implicit_tls:
     };
     config.auth_plaintext = mechanisms(c, false);
     config.auth_tls = mechanisms(c, true);
+    config.unchecked_nonce = c.grants(Exception::UncheckedLogin).then(crate::pki::random);
     config.limits = Limits {
         max_message_size: c.max_message_size,
         max_header_size: c.max_header_size,

@@ -21,7 +21,7 @@ use posthouse_smtp::mail::header_repair::{RepairedHeader, repair_start};
 use posthouse_smtp::mail::reply::quota_rejects;
 use posthouse_smtp::mail::rewrite::author_addresses;
 use posthouse_smtp::mail::trace_header::{HeaderEnd, HeaderScan, date_rfc5322, note_earlier_hops};
-use posthouse_smtp::mail::{BodyType, Envelope, Mailbox, TlsDemand};
+use posthouse_smtp::mail::{BodyType, Envelope, Mailbox, ReversePath, TlsDemand};
 use posthouse_storage::spool::{Append, CHUNK_BYTES, NewMessage, SpoolError};
 use tokio::fs::File;
 use tokio::io::AsyncReadExt;
@@ -29,6 +29,7 @@ use tokio::io::AsyncReadExt;
 use super::folder::{self, Taken, Version};
 use super::text::{Text, TextError};
 use super::{Pickup, envelope};
+use crate::inbound::author;
 
 /// The client of these messages in tracking and logs.
 pub const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -251,8 +252,10 @@ impl Pickup {
             original_recipients,
             default_domain: view.state.default_domain(connector),
         };
-        // Only a client that has logged in can be a foreign author.
-        let taken = intake.take_in(header, |name| view.state.is_own_name(name), |_| false);
+        let may_send_as = |sender: &ReversePath| decide_mail(client, sender, view).is_permitted();
+        let is_foreign =
+            |header: &[u8]| client.has_sender_list() && author::is_foreign(header, &envelope.reverse_path, may_send_as);
+        let taken = intake.take_in(header, |name| view.state.is_own_name(name), is_foreign);
         let (repaired, stripped) = taken.map_err(|refusal| Failure::Refused(refusal.reply().to_string()))?;
         let mut received = format!("Received: by {by} (pickup folder)");
         note_earlier_hops(&mut received, stripped.hops);

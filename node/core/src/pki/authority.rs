@@ -218,6 +218,10 @@ impl Authority {
         let common_name = names.first().map_or("posthouse", String::as_str);
         params.distinguished_name = subject(common_name, "smtp", &self.cluster_id);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        // RFC 5246 §7.4.2: clients with RSA key exchange require it.
+        if key_type == KeyType::Rsa {
+            params.key_usages.push(KeyUsagePurpose::KeyEncipherment);
+        }
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.not_before = now - BACKDATE;
         params.not_after = self.not_after.min(now + Duration::days(SERVER_DAYS));

@@ -82,6 +82,9 @@ pub struct LastMessage {
     pub sender: String,
     pub connector: String,
     pub user: String,
+    /// The name in an unchecked login.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub claimed_user: String,
 }
 
 impl Devices {

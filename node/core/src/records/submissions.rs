@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::net::SocketAddr;
 
+use posthouse_policy::connector::Exception;
 use serde::{Deserialize, Serialize};
 
 /// Submissions that the record of one device keeps.
@@ -19,6 +20,9 @@ pub struct Submission {
     pub is_tls: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login: Option<UsedLogin>,
+    /// The exceptions that the session has needed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needs: Vec<Exception>,
     /// Empty for the null reverse-path.
     pub sender: String,
     /// The domain of a recipient, before aliases; empty for `postmaster`.
@@ -41,8 +45,8 @@ pub struct UsedLogin {
 impl Submission {
     /// Whether both needed the same rights, apart from those for one sender or domain.
     fn is_like(&self, other: &Self) -> bool {
-        (&self.connector, self.local, self.is_tls, &self.login, self.is_outside)
-            == (&other.connector, other.local, other.is_tls, &other.login, other.is_outside)
+        (&self.connector, self.local, self.is_tls, &self.login, &self.needs, self.is_outside)
+            == (&other.connector, other.local, other.is_tls, &other.login, &other.needs, other.is_outside)
     }
 }
 
@@ -75,6 +79,7 @@ mod tests {
             local: SocketAddr::from(([10, 0, 0, 1], 25)),
             is_tls,
             login: None,
+            needs: Vec::new(),
             sender: String::new(),
             domain: domain.to_owned(),
             is_outside: true,

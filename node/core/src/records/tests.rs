@@ -115,13 +115,14 @@ fn an_open_session_is_counted_once() {
         usages.count_connection("printers", range, at_ms);
         usages.count_connection("printers-2", range, at_ms);
         usages.session_active("printers", range, None, at_ms + 5000);
-        usages.count_leniency("printers", Leniency::ALL[0], SOURCE, at_ms);
+        usages.count_leniency("printers", Leniency::ALL[0].as_str(), SOURCE, at_ms);
         write(&store, id, |entries| usages.take(&store, id, entries).unwrap());
     }
     for key in [UsageKey::Connector("printers".into()), UsageKey::Range("printers".into(), range)] {
         assert_eq!(key.read(&store, None).unwrap(), Some(Usage::new(1000, 8000, 3)));
     }
-    let tolerated = (UsageKey::Leniency("printers".into(), Leniency::ALL[0], SOURCE), Usage::new(1000, 2000, 2));
+    let tolerated =
+        (UsageKey::Leniency("printers".into(), Leniency::ALL[0].as_str(), SOURCE), Usage::new(1000, 2000, 2));
     assert_eq!(read_leniencies(&store, Some("n1")).unwrap(), [tolerated]);
 }
 

@@ -6,6 +6,8 @@ use std::fmt;
 use rustls::CipherSuite;
 use rustls::crypto::aws_lc_rs::DEFAULT_CIPHER_SUITES;
 
+use super::old::OLD_SUITES;
+
 /// Bytes kept of a handshake. A ClientHello with post-quantum key shares has about two kilobytes.
 pub const HELLO_BYTES_MAX: usize = 8 * 1024;
 /// More versions than exist.
@@ -16,6 +18,8 @@ const VERSIONS_MAX: usize = 16;
 pub struct OfferedVersion(pub u16);
 
 impl OfferedVersion {
+    /// RFC 2246.
+    pub const TLS10: Self = Self(0x0301);
     /// RFC 5246.
     pub const TLS12: Self = Self(0x0303);
     /// RFC 8446.
@@ -94,6 +98,8 @@ pub struct Hello {
     /// Offered versions, oldest first; empty if there was no complete ClientHello.
     pub versions: Vec<OfferedVersion>,
     pub ciphers: OfferedCiphers,
+    /// It has no suite of a connector with old TLS either: for example only RC4, or only DHE.
+    pub lacks_old_ciphers: bool,
     /// It names signature algorithms, all with SHA-1 or MD5 (RFC 5246 §7.4.1.4.1).
     pub has_only_sha1: bool,
     /// The requested server name (SNI).
@@ -175,9 +181,11 @@ fn client_hello(message: &[u8]) -> Option<Hello> {
     let legacy = u16::try_from(hello.number(2)?).ok()?;
     hello.take(32)?;
     hello.field(1)?;
-    let ciphers = OfferedCiphers::read(hello.field(2)?);
+    let list = hello.field(2)?;
+    let ciphers = OfferedCiphers::read(list);
+    let lacks_old_ciphers = !list.as_chunks().0.iter().any(|suite| OLD_SUITES.contains(&u16::from_be_bytes(*suite)));
     hello.field(1)?;
-    let mut found = Hello { versions: up_to(legacy), ciphers, ..Hello::default() };
+    let mut found = Hello { versions: up_to(legacy), ciphers, lacks_old_ciphers, ..Hello::default() };
     let Some(extensions) = hello.field(2) else { return Some(found) };
     let mut extensions = Reader(extensions);
     while let (Some(kind), Some(body)) = (extensions.number(2), extensions.field(2)) {

@@ -17,6 +17,7 @@ use rustls::sign::CertifiedKey;
 
 use super::client_certificate::AnyClient;
 use super::handshake_facts::note_server_key;
+use super::old::{OldTlsServer, OldTlsServers};
 use super::{TlsError, provider};
 use crate::pki::{DataKey, PkiError, SUBMISSION_CERTIFICATE_NAME};
 
@@ -39,6 +40,7 @@ pub struct Wanted<'a> {
 pub struct DeviceTls {
     data_key: DataKey,
     made: Mutex<Made>,
+    old: OldTlsServers,
 }
 
 type Asked = (Option<String>, Option<String>, bool);
@@ -70,7 +72,7 @@ impl DeviceTls {
     /// `data_key` decrypts private keys.
     #[must_use]
     pub fn new(data_key: DataKey) -> Self {
-        Self { data_key, made: Mutex::default() }
+        Self { old: OldTlsServers::new(data_key.clone()), data_key, made: Mutex::default() }
     }
 
     /// The configuration for a connector. If several certificates match, the device's SNI decides (RFC 6066 §3), then
@@ -97,6 +99,14 @@ impl DeviceTls {
         }
         made.configs.insert(asked, Arc::clone(&config));
         Ok(Some(config))
+    }
+
+    /// The same for a connector with old TLS. Making its key takes up to a second, once.
+    ///
+    /// # Errors
+    /// When the certificate cannot be used for old TLS.
+    pub async fn old_server(&self, view: &StateView, wanted: Wanted<'_>) -> Result<Option<OldTlsServer>, TlsError> {
+        self.old.server(view, wanted).await
     }
 
     /// The certificate and key that a route names for next hops. If several match, the first in the order above is
@@ -175,7 +185,7 @@ pub fn certificate_without_sni(state: &ClusterState, wanted: Wanted<'_>) -> Opti
     without_sni(&keys, wanted.fqdn)
 }
 
-fn open(data_key: &DataKey, name: &str, sealed: &SealedSecret) -> Result<Vec<u8>, TlsError> {
+pub(super) fn open(data_key: &DataKey, name: &str, sealed: &SealedSecret) -> Result<Vec<u8>, TlsError> {
     data_key.open(&SecretName::Certificate { name }.context(), sealed).map_err(|_| TlsError::Sealed(name.to_owned()))
 }
 

@@ -17,6 +17,8 @@ const RECORD_TYPES: std::ops::RangeInclusive<u8> = 20..=24;
 pub enum HandshakeFailure {
     /// The error of rustls or of the connection.
     Error(io::Error),
+    /// The error of a handshake with old TLS.
+    OldTls(io::Error),
     TimedOut,
 }
 
@@ -26,11 +28,13 @@ pub struct FailureCause {
     pub text: String,
     /// `rsa` or `ecdsa`, if the client would work with a certificate that has such a key.
     pub needs_key_type: Option<&'static str>,
+    /// Whether the client may work on a connector with old TLS.
+    pub needs_old_tls: bool,
 }
 
 impl From<&str> for FailureCause {
     fn from(text: &str) -> Self {
-        Self { text: text.to_owned(), needs_key_type: None }
+        Self { text: text.to_owned(), needs_key_type: None, needs_old_tls: false }
     }
 }
 
@@ -53,26 +57,29 @@ pub fn describe_failure(
         Some(_) => return "no TLS: the client sent plain text after STARTTLS".into(),
     }
     let hello = Hello::read(heard);
-    if let Some(newest) = hello.versions.last().filter(|newest| **newest < OfferedVersion::TLS12) {
-        return format!("no common version: only {newest}").as_str().into();
-    }
-    match hello.ciphers {
-        OfferedCiphers::Usable if hello.has_only_sha1 => return ONLY_SHA1.into(),
-        OfferedCiphers::Usable => {}
-        OfferedCiphers::OnlyRsaKeyExchange => return "no common cipher: only RSA key exchange".into(),
-        OfferedCiphers::Unusable => return "no common cipher: none has both ECDHE and AEAD".into(),
-    }
     let error = match failure {
+        HandshakeFailure::OldTls(error) => return super::old::describe(error, &hello).as_str().into(),
         HandshakeFailure::TimedOut => return "the client stopped answering".into(),
         HandshakeFailure::Error(error) => error,
     };
+    let too_old = |text: &str| FailureCause { needs_old_tls: !hello.lacks_old_ciphers, ..text.into() };
+    if let Some(newest) = hello.versions.last().filter(|newest| **newest < OfferedVersion::TLS12) {
+        let text = format!("no common version: only {newest}");
+        return if *newest >= OfferedVersion::TLS10 { too_old(&text) } else { text.as_str().into() };
+    }
+    match hello.ciphers {
+        OfferedCiphers::Usable if hello.has_only_sha1 => return too_old(ONLY_SHA1),
+        OfferedCiphers::Usable => {}
+        OfferedCiphers::OnlyRsaKeyExchange => return too_old("no common cipher: only RSA key exchange"),
+        OfferedCiphers::Unusable => return too_old("no common cipher: none has both ECDHE and AEAD"),
+    }
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(Error::AlertReceived(alert)) => refused_by_client(*alert).as_str().into(),
         Some(Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon)) => {
-            "no common elliptic curve for the key exchange".into()
+            too_old("no common elliptic curve for the key exchange")
         }
         // RFC 5246 §7.4.1.4.1: a client without the extension means SHA-1.
-        Some(Error::PeerIncompatible(PeerIncompatible::SignatureAlgorithmsExtensionRequired)) => ONLY_SHA1.into(),
+        Some(Error::PeerIncompatible(PeerIncompatible::SignatureAlgorithmsExtensionRequired)) => too_old(ONLY_SHA1),
         // The client has a cipher suite of ours, but none for this key.
         Some(Error::PeerIncompatible(
             PeerIncompatible::NoSignatureSchemesInCommon | PeerIncompatible::NoCipherSuitesInCommon,
@@ -81,7 +88,8 @@ pub fn describe_failure(
                 Some(SignatureAlgorithm::RSA) => ("ecdsa", "the client needs an ECDSA certificate"),
                 _ => ("rsa", "the client needs an RSA certificate"),
             };
-            FailureCause { text: text.to_owned(), needs_key_type: Some(key_type) }
+            // Windows Server 2012 R2 has GCM only with ECDSA, and CBC with RSA.
+            FailureCause { needs_key_type: Some(key_type), ..too_old(text) }
         }
         Some(other) => other.to_string().as_str().into(),
         None if hello.versions.is_empty() => "the client closed the connection before its hello was complete".into(),

@@ -27,6 +27,8 @@ pub struct FailedHandshake {
     pub error: String,
     /// See [`FailureCause::needs_key_type`].
     pub needs_key_type: Option<&'static str>,
+    /// See [`FailureCause::needs_old_tls`].
+    pub needs_old_tls: bool,
     pub count: u64,
     /// In unix milliseconds.
     pub first_at_ms: i64,
@@ -51,6 +53,7 @@ impl FailedHandshakes {
             entry.last_at_ms = now_ms;
             connector.clone_into(&mut entry.connector);
             (entry.error, entry.needs_key_type) = (error, cause.needs_key_type);
+            entry.needs_old_tls = cause.needs_old_tls;
             // An incomplete hello does not replace an earlier complete one.
             if !hello.versions.is_empty() {
                 entry.hello = hello;
@@ -71,6 +74,7 @@ impl FailedHandshakes {
                 hello,
                 error,
                 needs_key_type: cause.needs_key_type,
+                needs_old_tls: cause.needs_old_tls,
                 count: 1,
                 first_at_ms: now_ms,
                 last_at_ms: now_ms,

@@ -1,6 +1,6 @@
 //! TLS configurations: between members (mutual, verified against the cluster's authority), for joining (the authority
-//! is recognised by its hash), and for devices (certificates from the cluster state). TLS 1.2 and 1.3 only, with
-//! aws-lc-rs as the only provider.
+//! is recognised by its hash), and for devices (certificates from the cluster state). TLS 1.2 and 1.3 only,
+//! except in `old`, with aws-lc as the only provider.
 
 mod client_certificate;
 mod client_hello;
@@ -11,6 +11,7 @@ mod failure;
 mod handshake_facts;
 mod handshakes;
 mod issue;
+mod old;
 #[cfg(test)]
 mod tests;
 
@@ -40,6 +41,7 @@ pub use failure::{FailureCause, HandshakeFailure, describe_failure};
 pub use handshake_facts::{HandshakeFacts, with_handshake_facts};
 pub use handshakes::{FailedHandshake, FailedHandshakes};
 pub use issue::issue_certificate;
+pub use old::{Agreed, OldTlsServer, OldTlsStream};
 
 pub use posthouse_runtime::client_tls::{any_name, check_validity, opportunistic_client_config};
 
@@ -56,6 +58,9 @@ pub enum TlsError {
     /// The verifier could not be built.
     #[error("tls verifier: {0}")]
     Verifier(String),
+    /// The library for old TLS refuses a certificate or key.
+    #[error("old TLS: {0}")]
+    Old(&'static str),
     /// They are of different pairs.
     #[error("the private key does not belong to the certificate")]
     KeyMismatch,

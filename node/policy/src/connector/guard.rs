@@ -1,8 +1,10 @@
-//! The open-relay guard. It limits the addresses from which a connector lets anonymous clients relay; an administrator
-//! can override it on record.
+//! The open-relay guard. It limits the addresses from which a connector lets anonymous clients relay, or grants an
+//! [`Exception`]; an administrator can override it on record.
 
+use std::fmt;
 use std::net::IpAddr;
 
+use super::exception::Exception;
 use super::parameters::ReceiveConnector;
 use super::ranges::range::{NAT64, NAT64_LOCAL, RemoteIpRange};
 
@@ -10,48 +12,78 @@ use super::ranges::range::{NAT64, NAT64_LOCAL, RemoteIpRange};
 /// counts /64 networks, because a device chooses its address within one freely (RFC 4291 §2.5.4).
 pub const RELAY_ADDRESSES_MAX: u128 = 4096;
 
+/// A connector, and why the guard applies to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Guarded {
+    pub name: String,
+    /// `None`: it relays for anonymous clients.
+    pub exception: Option<Exception>,
+}
+
+impl Guarded {
+    /// `None` if the guard does not apply to the connector.
+    #[must_use]
+    pub fn of(connector: &ReceiveConnector) -> Option<Self> {
+        if connector.relays_anonymously() {
+            return Some(Self::relay(&connector.name));
+        }
+        Some(Self { name: connector.name.clone(), exception: Some(connector.exceptions().next()?) })
+    }
+
+    /// The connector with this name, which relays for anonymous clients.
+    #[must_use]
+    pub fn relay(name: impl Into<String>) -> Self {
+        Self { name: name.into(), exception: None }
+    }
+}
+
+impl fmt::Display for Guarded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let grant = match self.exception {
+            None => "relays for anonymous clients",
+            Some(Exception::OldTls) => "accepts old TLS",
+            Some(Exception::UncheckedLogin) => "accepts unchecked logins",
+        };
+        write!(f, "connector {:?} {grant}", self.name)
+    }
+}
+
 /// Why a connector would be an open relay.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GuardRefusal {
     /// A range covers all addresses.
-    #[error("connector {connector:?} relays for anonymous clients and {range} is every address there is")]
+    #[error("{connector} and {range} is every address there is")]
     WholeWorld {
         /// The connector.
-        connector: String,
+        connector: Guarded,
         /// `0.0.0.0/0` or `::/0`.
         range: RemoteIpRange,
     },
     /// A range includes an address of the cluster, through which any client could relay.
-    #[error(
-        "connector {connector:?} relays for anonymous clients and {range} contains {address}, an address of the cluster itself"
-    )]
+    #[error("{connector} and {range} contains {address}, an address of the cluster itself")]
     OwnAddress {
         /// The connector.
-        connector: String,
+        connector: Guarded,
         /// The range.
         range: RemoteIpRange,
         /// The address of the cluster.
         address: IpAddr,
     },
     /// A range includes a load balancer or SMTP proxy, through which any client could relay.
-    #[error(
-        "connector {connector:?} relays for anonymous clients and {range} includes {balancer}, which node files list as a load balancer or SMTP proxy"
-    )]
+    #[error("{connector} and {range} includes {balancer}, which node files list as a load balancer or SMTP proxy")]
     BalancerAddress {
         /// The connector.
-        connector: String,
+        connector: Guarded,
         /// The range.
         range: RemoteIpRange,
         /// The entry of `proxy_protocol.trusted` or `xclient.trusted`.
         balancer: RemoteIpRange,
     },
     /// The ranges together have too many addresses.
-    #[error(
-        "connector {connector:?} relays for anonymous clients and its ranges have {found} {unit} together, more than {limit}"
-    )]
+    #[error("{connector} and its ranges have {found} {unit} together, more than {limit}")]
     TooWide {
         /// The connector.
-        connector: String,
+        connector: Guarded,
         /// Addresses or networks in the ranges.
         found: u128,
         /// The limit.
@@ -61,7 +93,7 @@ pub enum GuardRefusal {
     },
 }
 
-/// Checks a connector with all its ranges. It passes if anonymous clients cannot relay. Disabled connectors are checked
+/// Checks a connector with all its ranges. It passes if it is not [`Guarded`]. Disabled connectors are checked
 /// too, because enabling one must not open a relay.
 ///
 /// `own` are the addresses of fronts and nodes, `balancers` those that nodes trust to name a client; `limit` applies to
@@ -76,12 +108,9 @@ pub fn check(
     balancers: &[RemoteIpRange],
     limit: u128,
 ) -> Result<(), GuardRefusal> {
-    if !connector.relays_anonymously() {
-        return Ok(());
-    }
-    let name = || connector.name.clone();
-    let worlds = [RemoteIpRange::all_v4(), RemoteIpRange::all_v6()];
-    if let Some(range) = ranges.iter().find(|range| worlds.contains(range)) {
+    let Some(guarded) = Guarded::of(connector) else { return Ok(()) };
+    let name = || guarded.clone();
+    if let Some(range) = ranges.iter().find(|range| range.is_all()) {
         return Err(GuardRefusal::WholeWorld { connector: name(), range: *range });
     }
     for range in ranges {

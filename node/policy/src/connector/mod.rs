@@ -7,6 +7,7 @@
 mod addressing;
 mod binding;
 mod entry_text;
+mod exception;
 mod explain;
 mod guard;
 mod names;
@@ -27,10 +28,11 @@ mod timeout;
 pub use addressing::{Addressed, address, aliased_name, expansion_of, rewrite_of, sender_of, with_new_author};
 pub use binding::Binding;
 pub use entry_text::{EntryTextError, check_entry_text};
+pub use exception::Exception;
 pub use explain::{Explanation, Query, SMTP_PORT, Step, StepKind, explain};
-pub use guard::{GuardRefusal, RELAY_ADDRESSES_MAX, check as open_relay_guard, counts as guard_counts};
+pub use guard::{GuardRefusal, Guarded, RELAY_ADDRESSES_MAX, check as open_relay_guard, counts as guard_counts};
 pub(crate) use names::{is_certificate_name, is_host_name, is_object_name};
-pub use parameters::ReceiveConnector;
+pub use parameters::{ReceiveConnector, SENDERS_MAX};
 pub use permission::{
     Client, CredentialFacts, Decision, DomainKind, Domains, Reason, Reasons, Standing, Verdict, addressee, decide_auth,
     decide_mail, decide_rcpt, is_our_postmaster,
@@ -45,6 +47,6 @@ pub use rights::{
     AuthMechanism, GrantedRight, PermissionGroup, Principal, Right, Rights, UnknownWord, effective_rights, parse_words,
 };
 pub(crate) use rights::{folded, unknown, words};
-pub use sender::{SenderPattern, SenderRule};
+pub use sender::{SenderPattern, SenderRule, has_more_senders};
 pub use switches::{Leniency, MessageRateSource, OverQuota, ProtocolLoggingLevel, ShadowPolicy, SizeMode};
 pub use timeout::ConnectionTimeout;

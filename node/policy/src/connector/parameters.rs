@@ -9,7 +9,7 @@ use super::binding::Binding;
 use super::ranges::range::RemoteIpRange;
 use super::recipient_domain::RecipientDomainPattern;
 use super::rights::{AuthMechanism, GrantedRight, PermissionGroup};
-use super::sender::SenderPattern;
+use super::sender::{SenderPattern, SenderRule};
 use super::switches::{Leniency, MessageRateSource, OverQuota, ProtocolLoggingLevel, ShadowPolicy, SizeMode};
 use super::timeout::ConnectionTimeout;
 use crate::setting::Group::{Addresses, General, Limits, Protocol, Security};
@@ -25,6 +25,8 @@ const TEN_MINUTES_MS: u64 = 10 * 60 * 1000;
 const NUMBER_MAX: u64 = 2_147_483_647;
 /// Recipient domains in one list: each recipient is compared with all of them.
 const RECIPIENT_DOMAINS_MAX: u64 = 1000;
+/// The same for senders.
+pub const SENDERS_MAX: usize = 1000;
 
 settings! {
     /// A receive connector without its remote IP ranges, which are allowlist entries.
@@ -156,6 +158,11 @@ settings! {
         over_quota: OverQuota = OverQuota::Hold => row(53, Word, Limits).level(3);
         /// The setting `bare_linefeed_rejection_enabled`.
         refuses_bare_line_ends: bool = false, sparse;
+        /// Also accept TLS 1.0 and 1.1, CBC ciphers and RSA key exchange, but not TLS 1.3; only for listed addresses
+        old_tls: bool = false => row(54, Switch, Security).alone().level(6);
+        /// The only sender addresses of its clients: ADDRESS or @DOMAIN; repeat it for several; empty: any
+        senders: SenderRule = SenderRule::default()
+            => row(55, List, Addresses).bounds(0, SENDERS_MAX as u64).value_name("PATTERN").flag("sender").level(6);
     }
     parts {
         /// Refuse messages with a bare CR or LF instead of repairing them, as --strict-syntax also does

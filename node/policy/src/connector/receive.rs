@@ -6,6 +6,7 @@ use super::binding::Binding;
 use super::parameters::ReceiveConnector;
 use super::rights::{AuthMechanism, PermissionGroup, Principal, Right, effective_rights};
 use super::switches::{Leniency, MessageRateSource, ProtocolLoggingLevel};
+use crate::setting::Record;
 
 /// Exchange's Client connectors allow 5 messages a minute, which would stop a scanner at its sixth page; its Edge
 /// servers allow 600.
@@ -102,7 +103,7 @@ impl ReceiveConnector {
         tls && self.auth_mechanism.contains(&AuthMechanism::ClientCertificate)
     }
 
-    /// Whether any login mechanism is offered.
+    /// Whether any login mechanism is offered that is checked.
     #[must_use]
     pub fn offers_auth(&self, tls: bool) -> bool {
         self.takes_passwords(tls) || self.offers_scram(tls) || self.offers_client_certificate(tls)
@@ -124,6 +125,13 @@ impl ReceiveConnector {
         let is_excepted =
             self.leniencies.contains(&Leniency::RepairLineEndings) || !self.bare_linefeed_rejection_enabled;
         !self.refuses_bare_line_ends && (!self.strict_syntax || is_excepted)
+    }
+
+    /// The lowest feature level of a cluster that can store it. Some values need more than their settings do.
+    #[must_use]
+    pub fn needed_level(&self) -> u32 {
+        let of_mechanisms = if self.auth_mechanism.contains(&AuthMechanism::Unchecked) { 6 } else { 1 };
+        self.level().max(self.connection_timeout_secs.level()).max(of_mechanisms)
     }
 
     /// Whether anonymous clients in its ranges may relay to any domain.
@@ -148,7 +156,6 @@ mod tests {
 
     use super::*;
     use crate::connector::ConnectorError;
-    use crate::setting::Record;
 
     fn good() -> ReceiveConnector {
         ReceiveConnector::default_submission()

@@ -43,6 +43,15 @@ pub enum ConnectorError {
     /// A client certificate is shown in a TLS handshake.
     #[error("auth_mechanism client_certificate also needs tls")]
     ClientCertificateNeedsTls,
+    /// It is a kind of TLS.
+    #[error("old_tls needs auth_mechanism tls")]
+    OldTlsNeedsTls,
+    /// The library for old TLS is never given certificates of clients to read.
+    #[error("old_tls cannot be combined with auth_mechanism client_certificate")]
+    OldTlsWithClientCertificate,
+    /// Devices prefer NTLM and CRAM-MD5, so a real login would become an anonymous session.
+    #[error("auth_mechanism unchecked cannot be combined with logins that are checked")]
+    UncheckedWithChecked,
     /// Permission group `none` together with another.
     #[error("permission_groups none cannot be combined with others")]
     NoGroupStandsAlone,
@@ -126,6 +135,15 @@ impl ReceiveConnector {
         }
         if has(AuthMechanism::ClientCertificate) && !has(AuthMechanism::Tls) {
             return Err(ConnectorError::ClientCertificateNeedsTls);
+        }
+        if self.old_tls && !has(AuthMechanism::Tls) {
+            return Err(ConnectorError::OldTlsNeedsTls);
+        }
+        if self.old_tls && has(AuthMechanism::ClientCertificate) {
+            return Err(ConnectorError::OldTlsWithClientCertificate);
+        }
+        if has(AuthMechanism::Unchecked) && self.offers_auth(true) {
+            return Err(ConnectorError::UncheckedWithChecked);
         }
         if self.permission_groups.contains(&PermissionGroup::None) && self.permission_groups.len() > 1 {
             return Err(ConnectorError::NoGroupStandsAlone);

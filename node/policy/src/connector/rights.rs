@@ -78,6 +78,8 @@ pub enum AuthMechanism {
     ScramSha256,
     /// A TLS client certificate that is mapped to a credential.
     ClientCertificate,
+    /// NTLM, CRAM-MD5, LOGIN and PLAIN, completed without a check. The session stays anonymous. Feature level 6.
+    Unchecked,
 }
 
 /// A named set of rights.
@@ -277,6 +279,7 @@ words!(
         BasicAuthRequireTls => "basic_auth_require_tls",
         ScramSha256 => "scram_sha_256",
         ClientCertificate => "client_certificate",
+        Unchecked => "unchecked",
     }
 );
 

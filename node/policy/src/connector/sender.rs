@@ -1,10 +1,12 @@
-//! The senders that a credential may use.
+//! The senders that a credential, or the clients of a connector, may use.
 
 use std::fmt;
 use std::str::FromStr;
 
 use posthouse_smtp::mail::{AddressError, Domain, Mailbox, ReversePath};
 use serde::{Deserialize, Serialize};
+
+use super::parameters::ReceiveConnector;
 
 /// One allowed sender: an address, every address of a domain (`@corp.example`), or any (`*`).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -32,6 +34,33 @@ impl SenderPattern {
     pub fn is_one_address(sender: &str) -> bool {
         !sender.contains([',', '"']) && matches!(sender.parse(), Ok(Self::Address(_)))
     }
+
+    /// Whether it matches every sender that `other` matches.
+    fn covers(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Any, _) => true,
+            (Self::Subdomains(parent), Self::Domain(domain) | Self::Subdomains(domain)) => is_within(domain, parent),
+            (_, Self::Address(address)) => {
+                SenderRule::matches(std::slice::from_ref(self), &ReversePath::Mailbox(address.clone()))
+            }
+            _ => self == other,
+        }
+    }
+}
+
+fn is_within(domain: &Domain, parent: &Domain) -> bool {
+    domain.as_str().strip_suffix(parent.as_str()).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
+/// Whether the list of `connector` allows a sender that the list of `other` does not. An empty list is no limit.
+#[must_use]
+pub fn has_more_senders(connector: &ReceiveConnector, other: &ReceiveConnector) -> bool {
+    let is_allowed = |pattern: &SenderPattern| other.senders.0.iter().any(|known| known.covers(pattern));
+    match (&connector.senders.0[..], other.senders.0.is_empty()) {
+        (_, true) => false,
+        ([], false) => !is_allowed(&SenderPattern::Any),
+        (patterns, false) => !patterns.iter().all(is_allowed),
+    }
 }
 
 impl SenderRule {
@@ -52,11 +81,7 @@ impl SenderRule {
             (SenderPattern::Any, _) => true,
             (_, None) => false,
             (SenderPattern::Domain(domain), Some(sender)) => sender.domain() == domain,
-            (SenderPattern::Subdomains(domain), Some(sender)) => sender
-                .domain()
-                .as_str()
-                .strip_suffix(domain.as_str())
-                .is_some_and(|rest| rest.is_empty() || rest.ends_with('.')),
+            (SenderPattern::Subdomains(domain), Some(sender)) => is_within(sender.domain(), domain),
             // RFC 5321 §2.4 allows case-sensitive local parts; Exchange ignores case.
             (SenderPattern::Address(address), Some(sender)) => {
                 sender.domain() == address.domain() && sender.local_part().eq_ignore_ascii_case(address.local_part())

@@ -107,6 +107,28 @@ fn addresses_that_gain_relay_are_reported() {
 }
 
 #[test]
+fn gaining_more_senders_is_reported() {
+    for (of_office, of_fax, gains) in [
+        ("", "@corp.example", 1),
+        ("", "*", 0),
+        ("@*.corp.example", "@corp.example", 1),
+        ("@lab.corp.example a@CORP.example", "@*.corp.example", 0),
+        ("b@corp.example", "a@corp.example", 1),
+        ("@corp.example", "", 0),
+    ] {
+        let mut state = begun();
+        apply_all(&mut state, &[relay("office", &["10.0.0.0/24"]), relay("fax", &["10.0.0.7"])], 2);
+        for (index, name, senders) in [(4, "office", of_office), (5, "fax", of_fax)] {
+            let senders = senders.split_whitespace().map(|text| text.parse().unwrap()).collect();
+            let limited = changed(&state, name, |connector| connector.senders.0 = senders);
+            applied(run(&mut state, index, limited));
+        }
+        let deleted = run(&mut state, 6, Change::DeleteConnector { name: "fax".to_owned() });
+        assert_eq!(applied(deleted).0.len(), gains, "{of_fax} to {of_office}");
+    }
+}
+
+#[test]
 fn gaining_more_domains_is_reported() {
     let mut state = begun();
     apply_all(&mut state, &[relay("office", &["10.0.0.0/24"]), relay("fax", &["10.0.0.64/26", "10.0.0.7"])], 2);
@@ -419,6 +441,15 @@ fn node_address_in_relaying_range_is_refused() {
     assert!(warnings[0].contains("10.0.0.66"), "the new address is reported: {warnings:?}");
     // Loopback addresses are ignored, because such a cluster is on one machine.
     apply_all(&mut state, &[announce("127.0.0.1:7"), relay("local", &["127.0.0.0/28"])], 6);
+}
+
+#[test]
+fn a_virtual_address_gets_no_exception() {
+    let mut state = begun();
+    apply_all(&mut state, &[put("old", true, &["10.0.0.64/28"])], 2);
+    let with_old_tls = changed(&state, "old", |connector| connector.old_tls = true);
+    applied(run(&mut state, 3, with_old_tls));
+    assert_eq!(refusal(run(&mut state, 4, set(&[("virtual_addresses", Some("10.0.0.65"))]))).code, "PH-SET-003");
 }
 
 #[test]

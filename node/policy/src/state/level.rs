@@ -51,6 +51,8 @@ pub enum Feature {
     /// All nodes know `deliver_to`, and each filter for the queue and for tracking. An older node would ignore these
     /// fields, and so act on other messages or addresses.
     MessageFilters,
+    /// All nodes know `old_tls` and `senders` of a connector. An older node would make the connector without them.
+    ConnectorExceptions,
     /// The secret of an alert may have headers. Older nodes take the whole secret for the URL.
     AlertHeaders,
     /// Members tell each other their counts of wrong passwords.
@@ -100,7 +102,11 @@ impl Feature {
             | Self::WithdrawnRoles
             | Self::NotedDisabling => 4,
             Self::Lineages | Self::LossSearch | Self::KeptLabels | Self::SearchRecords => 5,
-            Self::Withdrawals | Self::SearchPhrases | Self::MachineContexts | Self::ServedAddresses => 6,
+            Self::Withdrawals
+            | Self::SearchPhrases
+            | Self::MachineContexts
+            | Self::ServedAddresses
+            | Self::ConnectorExceptions => 6,
         }
     }
 
@@ -128,7 +134,7 @@ const FEATURES: [(u32, &str); 5] = [
     ),
     (
         6,
-        "virtual IPs are added and removed by one command; the daily backup of the cluster; access ends with its owner in one change; connectors can be set to reject bare line feeds, and to a timeout of exactly 10m",
+        "virtual IPs are added and removed by one command; the daily backup of the cluster; access ends with its owner in one change; old TLS, unchecked logins and senders of connectors; connectors can be set to reject bare line feeds, and to a timeout of exactly 10m",
     ),
 ];
 
@@ -216,7 +222,7 @@ impl Change {
             Self::PutCredential { credential, .. } if has_subdomains(&credential.senders.0) => 4,
             Self::CreateCredentials { credentials } if credentials.iter().any(|one| has_subdomains(&one.senders.0)) => 4,
             Self::PutRoute { route, .. } => route.level(),
-            Self::PutConnector { connector, .. } => connector.level().max(connector.connection_timeout_secs.level()),
+            Self::PutConnector { connector, .. } => connector.needed_level(),
             Self::ChangeConnectors { changes } => changes.iter().map(|part| part.change.level()).fold(3, u32::max),
             Self::Atomic { changes } => changes.iter().map(|part| part.change.level()).fold(4, u32::max),
             Self::PutCredential { credential, .. } => credential.level(),

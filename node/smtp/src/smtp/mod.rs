@@ -8,11 +8,13 @@ pub mod command;
 pub mod data;
 pub mod leniency;
 pub mod line;
+mod ntlm;
 mod plain;
 pub mod sasl;
 pub mod session;
 mod sloppy_path;
 mod stray_cr;
+pub mod unchecked;
 pub mod xclient;
 
 pub use data::DataDecoder;

@@ -22,6 +22,10 @@ pub enum Mechanism {
     ScramSha256Plus,
     /// RFC 4422 appendix A: the client's TLS certificate identifies the user.
     External,
+    /// MS-SMTPNTLM. Only for [`super::unchecked`] logins.
+    Ntlm,
+    /// RFC 2195. Only for [`super::unchecked`] logins.
+    CramMd5,
 }
 
 impl Mechanism {
@@ -34,6 +38,8 @@ impl Mechanism {
             Self::ScramSha256 => "SCRAM-SHA-256",
             Self::ScramSha256Plus => "SCRAM-SHA-256-PLUS",
             Self::External => "EXTERNAL",
+            Self::Ntlm => "NTLM",
+            Self::CramMd5 => "CRAM-MD5",
         }
     }
 
@@ -46,7 +52,7 @@ impl Mechanism {
     /// Finds a mechanism by its name in upper case.
     #[must_use]
     pub fn find(name: &str) -> Option<Self> {
-        [Self::Plain, Self::Login, Self::ScramSha256, Self::ScramSha256Plus, Self::External]
+        [Self::Plain, Self::Login, Self::ScramSha256, Self::ScramSha256Plus, Self::External, Self::Ntlm, Self::CramMd5]
             .into_iter()
             .find(|mechanism| mechanism.as_str() == name)
     }
@@ -169,11 +175,7 @@ impl Exchange {
     ///
     /// See [`SaslError`]. The exchange has then ended.
     pub fn handle_line(&mut self, line: &[u8]) -> Result<Step, SaslError> {
-        if line == b"*" {
-            return Err(SaslError::Cancelled);
-        }
-        let response = STANDARD.decode(line).map_err(|_| SaslError::Malformed)?;
-        self.respond(response)
+        self.respond(decode(line)?)
     }
 
     fn respond(&mut self, response: Vec<u8>) -> Result<Step, SaslError> {
@@ -195,6 +197,7 @@ impl Exchange {
             (Mechanism::ScramSha256 | Mechanism::ScramSha256Plus | Mechanism::External, _) => {
                 Ok(Step::Message(Password::new(response)))
             }
+            (Mechanism::Ntlm | Mechanism::CramMd5, _) => Err(SaslError::Malformed),
         }
     }
 }
@@ -215,6 +218,14 @@ fn plain(message: &[u8]) -> Result<Step, SaslError> {
         return Err(SaslError::ForeignIdentity);
     }
     Ok(Step::Check { user: name, password: Password::new(password) })
+}
+
+/// Decodes a client's line of an exchange.
+pub(super) fn decode(line: &[u8]) -> Result<Vec<u8>, SaslError> {
+    if line == b"*" {
+        return Err(SaslError::Cancelled);
+    }
+    STANDARD.decode(line).map_err(|_| SaslError::Malformed)
 }
 
 /// Encodes a challenge in base64.

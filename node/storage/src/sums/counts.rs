@@ -31,11 +31,13 @@ pub enum Count {
     DeliveryMs,
     /// Follows the counts of [`DELIVERY_BOUNDS_MS`].
     MessagesWithTls13 = 10 + DELIVERY_BOUNDS_MS.len() as isize,
+    /// TLS 1.0 and 1.1.
+    MessagesWithOldTls,
 }
 
 /// A number for each [`Count`] and each of [`DELIVERY_BOUNDS_MS`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Counts([u64; Count::MessagesWithTls13 as usize + 1]);
+pub struct Counts([u64; Count::MessagesWithOldTls as usize + 1]);
 
 impl Counts {
     #[must_use]

@@ -103,6 +103,9 @@ fn a_rolling_upgrade_and_back_fails_no_device() {
         let old_level = level(&cluster);
         change_program(&mut cluster, order[0], &new);
         assert_ne!(cluster.own_ctl(order[0]).line("cluster upgrade finish").0, 0, "beside the previous release");
+        // The old node would make this connector without its limit.
+        let limited = "connector create limited --from 10.9.9.9 --relay external --sender @corp.example";
+        cluster.own_ctl(order[1]).says(limited, 1, &["cluster upgrade finish"]);
         order[1..].iter().for_each(|index| change_program(&mut cluster, *index, &new));
 
         for_old.extend((0..3).map(|index| send_waiting(&cluster, index, BACK, index, 1)));

@@ -75,17 +75,22 @@ fn advice_for_clients_of_exchange_works() {
     for once in [
         "create 'CORP\\erp' --password-file corp_erp.password --sender erp@corp.example --sender invoices@corp.example\n",
         "--max-message-size",
-        "connector create",
+        "connector create old-clients --template",
     ] {
         assert_eq!(followed.matches(once).count(), 1, "{once} in {followed}");
     }
-    // Old TLS, the balancer and a server on the Internet get no command. Clients that log in need no range.
-    assert_eq!(with_verdict(&cluster, &logs, "refused"), "10.20.31.9 10.40.0.1 203.0.113.10");
+    assert!(
+        followed.contains("--from 10.20.31.9 --old-tls\n") && followed.contains("--auth unchecked\n"),
+        "{followed}"
+    );
+    // The balancer and a server on the Internet get no command. Clients that log in need no range.
+    assert_eq!(with_verdict(&cluster, &logs, "refused"), "10.40.0.1 203.0.113.10");
     assert_eq!(with_verdict(&cluster, &logs, "unknown"), "10.30.4.30");
-    assert_eq!(cluster.ctl.ok(&["allowlist", "list", "old-clients", "-o", "name"]), "10.20.31.7\n10.30.4.20\n");
+    assert_eq!(cluster.ctl.ok(&["allowlist", "list", "old-clients", "-o", "name"]), "10.20.31.7\n");
+    assert_eq!(cluster.ctl.ok(&["allowlist", "list", "old-clients-unchecked", "-o", "name"]), "10.30.4.20\n");
     let followed = follow_advice(&cluster, &format!("{logs} --domain branch.example"));
     assert_eq!(followed, "posthousectl domain add branch.example\n");
-    cluster.ctl.says("connector create ups --like default --from 10.20.31.9 --tls off", 0, &[]);
+    cluster.ctl.says("connector set default-old-tls --tls off", 0, &[]);
     assert!(!follow_advice(&cluster, &logs).contains("--tls"));
     cluster.ctl.says(&format!("{check} --settled 10.40.0.1,203.0.113.10,10.30.4.30"), 0, &["offers no TLS", "SETTLED"]);
 }
@@ -176,6 +181,41 @@ fn clients_in_the_log_of_postfix_can_move() {
     follow_advice(&cluster, &log);
     cluster.ctl.says(&format!("import clients {log} --check"), 0, &["3 accepted, 0 refused"]);
     assert_eq!(moves(), [true; 4]);
+}
+
+#[test]
+#[ignore = "extended: starts Postfix"]
+fn the_forecast_reads_the_ciphers_of_postfix() {
+    needs!(Ability::Networks, "unshare", "openssl", "swaks", Postfix::program());
+    let (mut lab, tables) = (Lab::new(), tempfile::tempdir().unwrap());
+    let netns = lab.host("old", &[Ipv4Addr::new(10, 0, 0, 5)]);
+    certificate(tables.path());
+    let old: SocketAddr = (Ipv4Addr::LOCALHOST, 25).into();
+    let main_cf = MAIN_CF.replace("sasl_auth_enable = yes", "tls_loglevel = 1");
+    let postfix = Postfix::start(&netns, old, &main_cf, tables.path());
+    let sources = ["127.80.0.4", "127.80.0.5", "127.80.0.6"];
+    let ciphers = ["AES128-SHA256", "ECDHE-RSA-AES256-SHA384", "ECDHE-RSA-AES128-GCM-SHA256"];
+    let sends = |server: SocketAddr| -> [bool; 3] {
+        std::array::from_fn(|at| {
+            let mut swaks = Command::new("swaks");
+            swaks.args(["--server", &server.to_string(), "--local-interface", sources[at], "--helo", "device.example"]);
+            swaks.args(["--from", "scan@corp.example", "--to", "a@partner.example", "--tls"]);
+            swaks.args(["--tls-protocol", "tlsv1_2", "--tls-cipher", ciphers[at]]).output().unwrap().status.success()
+        })
+    };
+    assert_eq!(lab.at("old", || sends(old)), [true; 3]);
+    let log = until(START, "its log", || Some(postfix.log()).filter(|log| log.matches("(queue active)").count() >= 3));
+
+    let cluster = TestCluster::one_node();
+    let log = super::file(&cluster, "mail.log", &log);
+    // Each is listed by itself, so the first must leave its connector, and the last must not.
+    cluster.ctl.says("connector create scanners --relay external --from 127.80.0.4,127.80.0.5", 0, &[]);
+    cluster.ctl.says("allowlist add printers 127.80.0.6", 0, &[]);
+    assert_eq!(sends(cluster.smtp), [false, false, true]);
+    assert_eq!(with_verdict(&cluster, &log, "unknown"), "127.80.0.4 127.80.0.5");
+    follow_advice(&cluster, &log);
+    cluster.ctl.says(&format!("import clients {log} --check"), 0, &["3 accepted"]);
+    assert_eq!(sends(cluster.smtp), [true; 3]);
 }
 
 /// The smart host does not exist, so mail for other domains stays in the queue and is tried every two seconds.

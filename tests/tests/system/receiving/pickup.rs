@@ -90,6 +90,7 @@ fn programs_of_windows_fill_a_folder() {
         an_open_file_is_not_sent,
         other_names_are_taken,
         status_names_refused_files,
+        a_limit_of_senders_applies_to_the_author,
     }
 }
 
@@ -177,4 +178,16 @@ fn status_names_refused_files(shared: &Shared) {
         fs::remove_file(folder.path().join("bad").join(name)).unwrap();
     }
     until(SOON, "status forgets it", || (!cluster.ctl.status().contains("pickup")).then_some(()));
+}
+
+fn a_limit_of_senders_applies_to_the_author(shared: &Shared) {
+    shared.cluster.ctl.says("connector set printers --sender @corp.example", 0, &[]);
+    for (name, author) in [("own", "erp@corp.example"), ("forged", "ceo@bank.example")] {
+        let envelope = "X-Sender: <erp@corp.example>\nX-Receiver: <a@partner.example>";
+        let text = format!("{envelope}\nFrom: {author}\nSubject: {name}\n\nhi\n");
+        fs::write(shared.folder.path().join(format!("{name}.eml")), text).unwrap();
+    }
+    shared.until_filed("own");
+    let read = || fs::read_to_string(shared.folder.path().join("bad/forged.eml.txt")).ok();
+    until(SOON, "the file is refused", || read().filter(|reason| reason.contains("5.7.60")));
 }

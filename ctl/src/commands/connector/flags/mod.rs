@@ -77,6 +77,7 @@ impl ConnectorFlags {
         policy.apply_tls(shortcuts);
         policy.check_typed(&connector, || self.origin("--tls", self.tls))?;
         policy.apply_auth(shortcuts);
+        policy.keep_typed_passwords(&connector);
         policy.check_typed(&connector, || self.origin("--auth", self.auth))?;
         policy.apply_relay(shortcuts)?;
         policy.check_typed(&connector, || self.origin("--relay", self.relay))?;
@@ -90,7 +91,12 @@ impl ConnectorFlags {
     /// # Errors
     /// When the flags contradict each other.
     pub(super) fn connector_like(&self, name: &str, model: &Connector) -> Result<Connector, Failure> {
-        let (mut new, model) = (flattened(&self.connector(name, Some(model))?), flattened(model));
+        let mut new = self.connector(name, Some(model))?;
+        // Old TLS gets a key of its own, unless the command names a certificate.
+        if new.old_tls() && !model.old_tls() {
+            new.tls_certificate_name.get_or_insert_default();
+        }
+        let (mut new, model) = (flattened(&new), flattened(model));
         let is_copied =
             |setting: &&Setting| setting.reach != Reach::Shown && !matches!(setting.name, "comment" | "enabled");
         for Setting { name, .. } in ReceiveConnector::settings().filter(is_copied) {

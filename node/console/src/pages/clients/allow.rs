@@ -1,7 +1,7 @@
 //! What the page of a device and the change that allows it share: the fields, and the checks before it is allowed.
 
 use maud::{Html, html};
-use posthouse_client::connector::values;
+use posthouse_client::connector::{has_unchecked_logins, values};
 use posthouse_client::devices::attempt;
 use posthouse_client::words::{Tone, is_any};
 use posthouse_policy::state::Task;
@@ -40,6 +40,7 @@ pub(crate) async fn connectors_for_devices(visit: &Visit) -> Result<Vec<v1::Conn
         (
             !visit.visitor.helpdesk_connectors.contains(&connector.name),
             connector.relay() != RelayScope::External,
+            connector.old_tls() || has_unchecked_logins(connector),
             std::cmp::Reverse(connector.range_count),
         )
     });

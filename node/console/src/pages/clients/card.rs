@@ -1,7 +1,7 @@
 //! The settings card: what to type into a device, to be printed. A password is on it only in the answer that made it.
 
 use maud::{Html, html};
-use posthouse_client::connector::{auth_word, tls_word, values};
+use posthouse_client::connector::{anonymous_senders, has_logins, has_unchecked_logins, tls_word, values};
 use posthouse_client::words::{Tone, size};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Connector};
@@ -61,6 +61,16 @@ pub(crate) fn port(connector: &Connector) -> Option<u32> {
     values(&connector.bindings).first()?.rsplit(':').next()?.parse().ok()
 }
 
+/// The senders of a login on a connector, if these are not all.
+fn senders_of_login(login: &v1::Credential, connector: &Connector) -> Option<String> {
+    let lists = [&login.senders, &connector.senders].map(|list| values(list).join(", "));
+    match lists.each_ref().map(String::as_str) {
+        ["*", "" | "*"] => None,
+        ["*", only] | [only, "" | "*"] => Some(only.to_owned()),
+        [own, of_connector] => Some(format!("{own} (of these only {of_connector})")),
+    }
+}
+
 async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Result<Html, Failure> {
     let login = async { if user.is_empty() { Ok(None) } else { visit.login(user).await.map(Some) } };
     let seen = v1::ListDevicesRequest { client_ip: address.to_owned(), text: user.to_owned(), ..Default::default() };
@@ -78,7 +88,7 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
             let own = values(&login.connectors);
             let usable = connectors.iter().filter(is_served).filter(|connector| {
                 connector.enabled != Some(false)
-                    && auth_word(connector) != "-"
+                    && has_logins(connector)
                     && (own.is_empty() || own.contains(&connector.name))
             });
             // RFC 6409: the port for submission.
@@ -115,7 +125,10 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
         "opportunistic" if login.is_none() => "STARTTLS, or none",
         _ => "STARTTLS",
     };
-    let senders = login.as_ref().map(|login| values(&login.senders).join(", ")).filter(|senders| senders != "*");
+    let senders = match &login {
+        Some(login) => senders_of_login(login, connector),
+        None => anonymous_senders(connector),
+    };
     let sent = seen
         .devices
         .iter()
@@ -139,7 +152,7 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
                             @else { strong #password { (password) } p.hint { "It is shown only now. The cluster keeps no copy." } }
                         }
                     } @else {
-                        dt { "Login" } dd { strong { "None" } }
+                        dt { "Login" } dd { strong { @if has_unchecked_logins(connector) { "None, or any" } @else { "None" } } }
                     }
                     dt { "Sender address" } dd { (text(senders.as_deref().unwrap_or("Any"))) }
                     @if login.is_none() { dt { "Recipients" } dd { @if connector.relay() == RelayScope::External { "Any" } @else { "Only in the accepted domains" } } }
@@ -148,7 +161,7 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
                         dt { "Certificate" }
                         dd {
                             "For " (text(&certificate.names.join(", ")))
-                            @if certificate.own_ca { p.hint { "A device that checks it needs " a href="/ca.pem" { "the certificate of the cluster's CA" } "." } }
+                            @if certificate.own_ca || connector.old_tls() && connector.tls_certificate_name().is_empty() { p.hint { "A device that checks it needs " a href="/ca.pem" { "the certificate of the cluster's CA" } "." } }
                         }
                     }
                 }

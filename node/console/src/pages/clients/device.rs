@@ -10,7 +10,7 @@ use posthouse_policy::connector::{SenderPattern, StepKind};
 use posthouse_policy::state::Task;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, Device, ExplainIpReply, ExplainIpRequest, Refusal};
-use posthouse_proto::words::{Decision, RefusalKind};
+use posthouse_proto::words::{Decision, Need, RefusalKind};
 use posthouse_smtp::mail::reply;
 
 use super::allow::{allow_fields, connectors_for_devices, find, no_connector, preview};
@@ -53,6 +53,8 @@ pub(crate) async fn detail(visit: &Visit, address: &str) -> Result<Html, Failure
     let is_explained = refusal.as_ref().is_none_or(|refusal| {
         EXPLAINED.iter().any(|codes| refusal.reply.starts_with(codes))
             || has_reply(refusal, &reply::service_not_available())
+            // The device has got the exception that it lacked.
+            || !refusal.needs.is_empty() && (request.old_tls || request.unchecked_login) && !is_refused_now
     });
     let (tone, first, more) = match (&refusal, device) {
         (Some(refusal), _) if !is_explained => past_refusal(visit, refusal).await,
@@ -99,6 +101,11 @@ pub(crate) async fn detail(visit: &Visit, address: &str) -> Result<Html, Failure
             .map(|device| over_quota(visit, device))
             .unwrap_or_default(),
     };
+    let exception = match (&refusal, device) {
+        (Some(refusal), _) if !refusal.needs.is_empty() && !is_explained => commands(&explained),
+        (None, None) if !is_refused_now => if_it_wants_a_login(visit, &request).await,
+        _ => Html::default(),
+    };
     // `explain` cannot repeat such a refusal, and would name another.
     let shown = match is_explained {
         true => command(&request),
@@ -125,6 +132,7 @@ pub(crate) async fn detail(visit: &Visit, address: &str) -> Result<Html, Failure
                 }
                 @if let Some(device) = device { (facts(device)) }
                 (mend)
+                (exception)
                 @if is_refused_now && is_explained && !may_help { (remedies(visit, &explained)) }
                 @if is_blank(&allow) { (shown) }
             }
@@ -231,6 +239,9 @@ async fn past_refusal(visit: &Visit, refusal: &Refusal) -> (Tone, String, String
         }
         // Without a cause of its own, a refusal has the words of its reply.
         Some(known) if refusal.reply.ends_with(&refusal.cause) => known.why,
+        _ if refusal.needs() == Need::OldTls => {
+            "Give it a connector with old TLS, or set the device to TLS 1.2 or newer.".to_owned()
+        }
         _ if refusal.kind() == RefusalKind::Tls => {
             "Set the device to TLS 1.2 or newer, and let it trust the certificate.".to_owned()
         }
@@ -269,6 +280,21 @@ fn over_quota(visit: &Visit, device: &Device) -> Html {
         begin("Release", "/change/queue", &[client, ("verb", "release")]),
         begin("Reset the quota", "/change/reset-quota", &[client]),
     ])) } }
+}
+
+/// The commands that give a device the exception that it lacks, if there are any.
+fn commands(explained: &ExplainIpReply) -> Html {
+    let has_command = explained.remedies.iter().any(|remedy| !remedy.command.is_empty());
+    html! { @if has_command {
+        h3 { "If the device cannot be changed" }
+        @for remedy in &explained.remedies { (Command::remedy(remedy)) }
+    } }
+}
+
+/// A device that is offered no login leaves without a refusal.
+async fn if_it_wants_a_login(visit: &Visit, request: &ExplainIpRequest) -> Html {
+    let request = ExplainIpRequest { unchecked_login: true, ..request.clone() };
+    visit.ask(rpc::ExplainIp, &request).await.map(|explained| commands(&explained)).unwrap_or_default()
 }
 
 fn remedies(visit: &Visit, explained: &ExplainIpReply) -> Html {
@@ -329,6 +355,7 @@ fn facts(device: &Device) -> Html {
     html! {
         dl.facts {
             @if !device.note.is_empty() { div { dt { "What it is" } dd { (text(&device.note)) } } }
+            @if !device.claimed_user.is_empty() { div { dt { "Unchecked login" } dd { (text(&device.claimed_user)) } } }
             div { dt { "First seen" } dd { (when(&device.first_seen)) } }
             div { dt { "Last message" } dd { (when(&device.last_sent)) } }
             @if sent > 0 { div { dt { "In its last 28 days" } dd { (count(sent, "message")) } } }
@@ -340,7 +367,8 @@ fn command(request: &ExplainIpRequest) -> Command {
     let command = Command::new("explain ip").argument(&request.ip).option("sender", &request.sender);
     let port = if matches!(request.port, 0 | 25) { String::new() } else { request.port.to_string() };
     let command = request.recipients.iter().fold(command, |command, recipient| command.option("recipient", recipient));
-    command.option("port", &port).option("credential", &request.user).switch("tls", request.tls)
+    let command = command.option("port", &port).option("credential", &request.user).switch("tls", request.tls);
+    command.switch("old-tls", request.old_tls).switch("unchecked-login", request.unchecked_login)
 }
 
 /// The form that allows the device, with the connectors that would accept the attempt `request`.

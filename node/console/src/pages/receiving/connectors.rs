@@ -1,7 +1,7 @@
 //! Receive connectors: who may send where, and one connector with its changed settings and its ranges.
 
 use maud::{Html, html};
-use posthouse_client::connector::{auth_word, bind_words, relay_word, tls_word, values};
+use posthouse_client::connector::{anonymous_senders, auth_word, bind_words, relay_word, tls_word, values};
 use posthouse_client::words::{Tone, is_any};
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_proto::rpc;
@@ -33,7 +33,11 @@ pub(crate) fn who_may(connector: &Connector) -> String {
     };
     let is_limited = !(values(&connector.allowed_recipient_domains).is_empty()
         && values(&connector.denied_recipient_domains).is_empty());
-    format!("{who} may {what}{}.", if is_limited { ", within its lists of recipient domains" } else { "" })
+    let senders = match anonymous_senders(connector) {
+        Some(senders) if connector.relay() != RelayScope::None => format!(", only as {senders}"),
+        _ => String::new(),
+    };
+    format!("{who} may {what}{senders}{}.", if is_limited { ", within its lists of recipient domains" } else { "" })
 }
 
 pub(crate) async fn list(visit: &Visit) -> Result<Answer, Failure> {

@@ -31,6 +31,7 @@ struct Level {
 
 const TLS13: Level = Level { label: "TLS 1.3", class: "delivered", tone: Tone::Good };
 const TLS12: Level = Level { label: "TLS 1.2", class: "pale", tone: Tone::Good };
+const TLS10: Level = Level { label: "TLS 1.0 or 1.1", class: "near", tone: Tone::Warning };
 const NO_TLS: Level = Level { label: "No TLS", class: "near", tone: Tone::Warning };
 const OLD_TLS: Level = Level { label: "Old TLS", class: "failed", tone: Tone::Bad };
 
@@ -53,7 +54,9 @@ pub(super) async fn old_handshakes(visit: &Visit, span: &Span) -> Result<ListFai
 pub(super) fn card(span: &Span, counts: &ReportReply, old: &ListFailedHandshakesReply) -> Html {
     let all = devices(counts, old);
     let number = |level: Level| all.iter().filter(|device| device.level == level).count() as u64;
-    let levels = [TLS13, TLS12, NO_TLS, OLD_TLS];
+    let mut levels = vec![TLS13, TLS12, TLS10, NO_TLS, OLD_TLS];
+    // Few sites allow it.
+    levels.retain(|level| *level != TLS10 || number(TLS10) > 0);
     let title = match (number(NO_TLS), number(OLD_TLS)) {
         _ if all.is_empty() => "Encryption of devices".to_owned(),
         (plain, 0) => format!("{} sent without TLS", count(plain, "device")),
@@ -66,7 +69,7 @@ pub(super) fn card(span: &Span, counts: &ReportReply, old: &ListFailedHandshakes
         LIST_NAME,
         &html! {
             div.pad {
-                (meter(&levels.map(|level| (level.class, number(level))), all.len() as u64, true))
+                (meter(&Vec::from_iter(levels.iter().map(|level| (level.class, number(*level)))), all.len() as u64, true))
                 ul.key { @for level in levels { li {
                     (swatch(level.class))
                     a href=(span.address(LIST, &[("of", LIST_NAME), ("level", level.label)])) { span.muted { (level.label) ":" } " " (grouped(number(level))) }
@@ -117,6 +120,7 @@ fn devices<'a>(counts: &'a ReportReply, old: &'a ListFailedHandshakesReply) -> V
         let (with_tls, with_tls13) = (row.accepted_messages_with_tls, row.accepted_messages_with_tls13);
         let levels = [
             (NO_TLS, row.accepted_messages.saturating_sub(with_tls)),
+            (TLS10, row.accepted_messages_with_old_tls),
             (TLS12, with_tls.saturating_sub(with_tls13)),
             (TLS13, with_tls13),
         ];

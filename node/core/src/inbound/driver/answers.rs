@@ -1,11 +1,10 @@
 //! Carries out the actions of a session, except those on the stream, which the loop in `driver` does.
 
 use metrics::counter;
-use posthouse_policy::connector::Right;
+use posthouse_policy::connector::{Exception, Right};
 use posthouse_smtp::smtp::session::{Action, Note, Session, Verdict};
 
 use super::{Driver, closing, now};
-use crate::inbound::leniencies;
 use crate::inbound::metrics_names::{XCLIENTS, count_limit};
 
 impl Driver<'_> {
@@ -85,12 +84,12 @@ impl Driver<'_> {
                 let decided = self.xclient(&said).await;
                 session.handle_xclient(now(), decided);
             }
-            Action::Note(Note::Lenient(leniency)) => {
-                if let Some(opened) = &self.opened {
-                    let usages = &self.shared.options.usages;
-                    leniencies::count(usages, leniency, self.source, &opened.connector.name, &self.session_id);
-                }
+            Action::Note(Note::Lenient(leniency)) => self.count_leniency(leniency.as_str()),
+            Action::Note(Note::Claimed) => {
+                self.note(session.claimed_user().unwrap_or_default(), "Login not checked");
+                self.count_leniency(Exception::UncheckedLogin.as_str());
             }
+            Action::Note(Note::OtherMechanism) => self.context.is_expected = true,
             Action::Note(Note::Stalled(at)) => self.stalled(at),
             Action::Note(Note::Limit(limit)) => {
                 if let Some(opened) = &self.opened {

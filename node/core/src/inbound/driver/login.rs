@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use metrics::counter;
-use posthouse_policy::connector::Reason;
+use posthouse_policy::connector::{Exception, Reason};
 use posthouse_policy::credential::{
     Binding, CertificatePattern, ClientCertificate, ClientFirst, Credential, Proof, ScramError, ScramExchange,
     ScramKeys, SecretId,
@@ -257,7 +257,8 @@ impl Driver<'_> {
         if let Some(opened) = self.opened.as_ref().filter(|_| !is_port_check) {
             let (port, connector) = (opened.local.port(), opened.connector.name.as_str());
             self.shared.options.failed_handshakes.record(self.source, port, connector, hello, cause, now_ms());
-            let refusal = Refusal { cause: cause.text.clone(), ..self.refusal(RefusalKind::Tls) };
+            let needs = cause.needs_old_tls.then_some(Exception::OldTls);
+            let refusal = Refusal { cause: cause.text.clone(), needs, ..self.refusal(RefusalKind::Tls) };
             self.shared.options.refusals.record(refusal);
         }
     }

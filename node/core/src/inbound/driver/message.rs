@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use metrics::counter;
-use posthouse_policy::connector::{ShadowPolicy, Standing, sender_of, with_new_author};
+use posthouse_policy::connector::{Client, ShadowPolicy, Standing, sender_of, with_new_author};
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::header_fields::values_of;
 use posthouse_smtp::mail::header_intake::{HeaderIntake, HeaderRefusal};
@@ -151,15 +151,20 @@ impl Driver<'_> {
         self.append(lines).await
     }
 
-    /// Whether the header's `From` names an address that the logged-in client may not send as.
+    /// Whether the header's `From` names an address that the client may not send as, by its login or by the senders of
+    /// its connector.
     pub(super) fn is_foreign_author(&self, tls: bool, header: &[u8]) -> bool {
-        let Some(auth) = self.session_auth(tls).filter(|auth| auth.user.is_some()) else { return false };
+        let Some(auth) = self.session_auth(tls) else { return false };
         let view = self.shared.view();
         // A message keeps the connector that it was begun with.
         let (connector, standing) = match policy::recheck_connector(&view, &auth) {
             Recheck::Unchanged(connector, standing) => (connector, standing),
             Recheck::Changed => (Arc::clone(auth.connector), Standing::Listed),
         };
+        if auth.user.is_none() && !(Client { connector: &connector, standing, tls, credential: None }).has_sender_list()
+        {
+            return false;
+        }
         let may_send_as =
             |sender: &ReversePath| policy::mail(&view, &auth, &connector, standing, sender).is_permitted();
         author::is_foreign(header, &self.reverse_path, may_send_as)
@@ -230,6 +235,7 @@ impl Driver<'_> {
             sender: self.reverse_path.text(),
             connector: opened.connector.name.clone(),
             user: self.user.clone().unwrap_or_default(),
+            claimed_user: session.claimed_user().unwrap_or_default().to_owned(),
         };
         self.shared.options.intake.accepted(&opened.connector.name, last.at_ms);
         self.shared.options.devices.count_message(self.source, last, is_outside, submissions);

@@ -51,6 +51,7 @@ use crate::tls::Wanted;
 use login::{Scram, Shown};
 use records::RefusalContext;
 use shared_address::LastSeen;
+pub(super) use tls::OLD_HANDSHAKE_TIMEOUT;
 
 /// Bytes of one read. With one line and one header they bound the memory of a session.
 const READ_BYTES: usize = 16 * 1024;
@@ -105,6 +106,7 @@ pub(super) async fn session(shared: &Arc<Shared>, tcp: TcpStream, rest: Vec<u8>,
         binding: Binding::default(),
         scram: None,
         tls: None,
+        needs_old_tls: false,
         message: None,
         reverse_path: ReversePath::Null,
         declared_size: None,
@@ -159,6 +161,7 @@ pub(super) async fn probe(shared: &Arc<Shared>, tcp: TcpStream, by: PeerInfo, im
         binding: Binding::default(),
         scram: None,
         tls: None,
+        needs_old_tls: false,
         message: None,
         reverse_path: ReversePath::Null,
         declared_size: None,
@@ -209,6 +212,8 @@ pub(super) struct Driver<'a> {
     scram: Option<Scram>,
     /// TLS version and cipher suite.
     tls: Option<String>,
+    /// The handshake would have failed without old TLS.
+    needs_old_tls: bool,
     message: Option<Message>,
     /// Reverse-path of the current transaction, for decisions about its recipients.
     reverse_path: ReversePath,

@@ -2,12 +2,14 @@
 
 use std::net::IpAddr;
 
+use posthouse_policy::connector::Exception;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{Reply, reply};
-use posthouse_smtp::smtp::session::{CloseReason, Session, Stalled};
+use posthouse_smtp::smtp::session::{CloseReason, Fault, FaultDetail, Session, Stalled};
 
 use super::Driver;
 use crate::inbound::intake::Gate;
+use crate::inbound::leniencies;
 use crate::inbound::metrics_names::{count_limit, count_refusals, refused_lines};
 use crate::inbound::opening::{introduce, logging_level};
 use crate::inbound::unfinished::Stop;
@@ -26,12 +28,17 @@ pub(super) struct RefusalContext {
     pub(super) client: Option<IpAddr>,
     /// The reply closes the session, because this node cannot check the client's rights now.
     pub(super) is_unchecked: bool,
+    /// The reply is a step of a login that goes on.
+    pub(super) is_expected: bool,
 }
 
 impl Driver<'_> {
     /// Counts and keeps the refusals among replies that are about to be sent.
     pub(super) fn record_refusals(&mut self, session: &mut Session, replies: &[u8]) {
         let Some(opened) = &self.opened else { return };
+        if std::mem::take(&mut self.context.is_expected) {
+            return;
+        }
         let is_refused = refused_lines(replies).next().is_some();
         if is_refused {
             count_refusals(&opened.connector.name, replies);
@@ -40,7 +47,7 @@ impl Driver<'_> {
         if replies.starts_with(b"334") {
             return;
         }
-        let RefusalContext { user, is_checked, mut recipient, mut cause, client, is_unchecked } =
+        let RefusalContext { user, is_checked, mut recipient, mut cause, client, is_unchecked, .. } =
             std::mem::take(&mut self.context);
         if !is_refused {
             return;
@@ -69,7 +76,11 @@ impl Driver<'_> {
             let has_failed = text.starts_with("535 ") || is(text, reply::temporary_authentication_failure());
             let login = user.as_ref().filter(|_| has_failed);
             let kind = if login.is_some() { RefusalKind::Login } else { RefusalKind::Command };
+            let lacks_mechanism = matches!(fault, Some(Fault { detail: Some(FaultDetail::Mechanism { .. }), .. }));
+            let has_exception = opened.connector.grants(Exception::UncheckedLogin);
+            let needs_unchecked_login = (lacks_mechanism || text.starts_with("535 ")) && !has_exception;
             let refusal = Refusal {
+                needs: needs_unchecked_login.then_some(Exception::UncheckedLogin),
                 source: client.unwrap_or(self.source),
                 user: login.or(self.user.as_ref()).cloned().unwrap_or_default(),
                 helo: session.helo().unwrap_or_default().to_owned(),
@@ -111,6 +122,14 @@ impl Driver<'_> {
             cause: String::new(),
             left_out: 0,
             is_tls: self.tls.is_some(),
+            needs: None,
+        }
+    }
+
+    /// Records that the client has needed the leniency or exception with this name.
+    pub(super) fn count_leniency(&self, name: &'static str) {
+        if let Some(opened) = &self.opened {
+            leniencies::count(&self.shared.options.usages, name, self.source, &opened.connector.name, &self.session_id);
         }
     }
 

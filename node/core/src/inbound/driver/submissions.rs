@@ -1,5 +1,6 @@
 //! Notes the facts that decided about a message, for the record of its device.
 
+use posthouse_policy::connector::Exception;
 use posthouse_policy::credential::Proof;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{Domain, EnvelopeRecipient, Mailbox};
@@ -29,6 +30,14 @@ impl Driver<'_> {
             }
         });
 
+        let mut needs = Vec::new();
+        if self.needs_old_tls {
+            needs.push(Exception::OldTls);
+        }
+        if session.claimed_user().is_some() {
+            needs.push(Exception::UncheckedLogin);
+        }
+
         let aliased = self.aliased.originals.iter().filter_map(|original| Mailbox::parse_utf8(original).ok());
         let aliased: Vec<Mailbox> = aliased.collect();
         let plain = recipients.iter().filter(|recipient| recipient.originals.is_empty());
@@ -47,6 +56,7 @@ impl Driver<'_> {
                 local: auth.local,
                 is_tls: auth.tls,
                 login: login.clone(),
+                needs: needs.clone(),
                 sender: self.reverse_path.mailbox().map(Mailbox::text).unwrap_or_default(),
                 domain: name.to_owned(),
                 is_outside: domain.is_some_and(|domain| view.state.accepted_domain(domain).is_none()),

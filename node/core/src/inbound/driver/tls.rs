@@ -4,26 +4,63 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::counter;
+use posthouse_policy::connector::Exception;
 use posthouse_policy::credential::Binding;
 use posthouse_runtime::system::TcpStream;
 use posthouse_smtp::smtp::Mechanism;
 use posthouse_smtp::smtp::session::{Session, SessionConfig, SessionState};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use rustls::ServerConfig;
+use tokio::io::AsyncWriteExt;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 
 use super::{Driver, LoopExit, killed, now};
 use crate::inbound::header;
 use crate::inbound::metrics_names::HANDSHAKES;
+use crate::inbound::opening::{connector_tls, old_server_tls};
 use crate::inbound::prefixed::Prefixed;
 use crate::inbound::recorder::{Heard, Recorder};
 use crate::inbound::unfinished::Stop;
-use crate::tls::{HandshakeFacts, HandshakeFailure, describe_failure, server_end_point, with_handshake_facts};
+use crate::tls::{
+    Agreed, HandshakeFacts, HandshakeFailure, Hello, OldTlsServer, OldTlsStream, describe_failure, server_end_point,
+    with_handshake_facts,
+};
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same with old TLS, which waits up to 30 seconds after a fault of the client.
+pub(in crate::inbound) const OLD_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(65);
 /// A client that sends nothing for this long waits for a greeting. Port checks close earlier.
 const SILENT_CLIENT: Duration = Duration::from_secs(5);
+
+/// A connection after its handshake.
+type Encrypted = Either<TlsStream<Socket>, OldTlsStream<Socket>>;
+type Socket = Recorder<Prefixed<TcpStream>>;
+
+/// The library that a session's handshake uses, with its certificate.
+enum Server {
+    Current(Arc<ServerConfig>),
+    Old(OldTlsServer),
+}
+
+impl Server {
+    fn timeout(&self) -> Duration {
+        match self {
+            Self::Current(_) => HANDSHAKE_TIMEOUT,
+            Self::Old(_) => OLD_HANDSHAKE_TIMEOUT,
+        }
+    }
+
+    async fn accept(self, socket: Socket) -> Result<Encrypted, HandshakeFailure> {
+        match self {
+            Self::Current(config) => {
+                TlsAcceptor::from(config).accept(socket).await.map(Either::Left).map_err(HandshakeFailure::Error)
+            }
+            Self::Old(server) => server.accept(socket).await.map(Either::Right).map_err(HandshakeFailure::OldTls),
+        }
+    }
+}
 
 impl Driver<'_> {
     pub(super) async fn run_implicit_tls(&mut self, stream: Prefixed<TcpStream>, config: SessionConfig) {
@@ -41,39 +78,86 @@ impl Driver<'_> {
         self.run_inside_tls(encrypted, session).await;
     }
 
-    async fn run_inside_tls(&mut self, mut stream: TlsStream<Recorder<Prefixed<TcpStream>>>, mut session: Session) {
+    async fn run_inside_tls(&mut self, mut stream: Encrypted, mut session: Session) {
         self.list_user();
         session.handle_tls_facts(self.possible(), self.certificate_user.clone());
         // STARTTLS is not offered inside TLS.
         let LoopExit::Closed(last) = self.converse(&mut session, &mut stream).await else { return };
         let ended = async {
-            stream.write_all(&last).await?;
+            // Also after an error, because old TLS then waits in `shutdown`.
+            let _ = stream.write_all(&last).await;
             stream.shutdown().await
         };
         self.with_write_timeout(ended).await;
     }
 
-    async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
-        &mut self,
-        stream: S,
-        implicit_tls: bool,
-    ) -> Option<TlsStream<Recorder<S>>> {
-        let Some(tls) = &self.certificate else {
+    /// The connector decides, never what the client sends. After `XCLIENT` the handshake is that of the proxy.
+    async fn server(&self) -> Option<Server> {
+        match &self.opened {
+            Some(opened) if opened.has_old_tls() && self.counted.is_none() => {
+                old_server_tls(self.shared, connector_tls(&opened.connector)).await.map(Server::Old)
+            }
+            _ => self.certificate.clone().map(Server::Current),
+        }
+    }
+
+    /// Takes over the facts of a handshake that has succeeded. `heard` is what the client has sent in it.
+    fn established(&mut self, stream: &mut Encrypted, facts: &HandshakeFacts, heard: &Heard) {
+        if !self.is_check {
+            counter!(HANDSHAKES, "result" => "ok").increment(1);
+        }
+        match stream {
+            Either::Left(stream) => {
+                let (socket, connection) = stream.get_mut();
+                socket.stop();
+                let version = connection.protocol_version().map(|version| format!("{version:?}")).unwrap_or_default();
+                let suite = connection.negotiated_cipher_suite().map(|suite| format!("{:?}", suite.suite()));
+                self.note_tls(&version, &suite.unwrap_or_default());
+                self.binding = channel_binding(connection, facts);
+                let shown = connection.peer_certificates();
+                if shown.is_some() && !facts.client_is_proven {
+                    self.note("its signature cannot be verified", "Client certificate ignored");
+                }
+                self.certificate_user = self.user_of_certificate(shown.filter(|_| facts.client_is_proven));
+            }
+            Either::Right(stream) => {
+                stream.get_mut().stop();
+                let agreed = Agreed::of(stream);
+                self.note_tls(agreed.version, &agreed.cipher);
+                self.needs_old_tls = agreed.needs_old_tls(&Hello::read(&heard.take()));
+                if self.needs_old_tls {
+                    self.count_leniency(Exception::OldTls.as_str());
+                }
+            }
+        }
+    }
+
+    fn note_tls(&mut self, version: &str, cipher: &str) {
+        let tls = format!("version={version} cipher={cipher}");
+        self.note(&tls, "TLS handshake");
+        if let Some(entry) = &self.entry {
+            entry.change(|facts| facts.tls = Some(tls.clone()));
+        }
+        self.tls = Some(tls);
+    }
+
+    async fn handshake(&mut self, stream: Prefixed<TcpStream>, implicit_tls: bool) -> Option<Encrypted> {
+        let Some(server) = self.server().await else {
             if self.is_check {
                 return None;
             }
             tracing::warn!(session.id = %self.session_id, "TLS is not possible: the cluster has no usable certificate");
             return None;
         };
-        let acceptor = TlsAcceptor::from(Arc::clone(tls));
         let heard = Heard::default();
-        let accepting = with_handshake_facts(acceptor.accept(Recorder::new(stream, heard.clone())));
+        let timeout = server.timeout();
+        let accepting = with_handshake_facts(server.accept(Recorder::new(stream, heard.clone())));
         let began = now();
         if let Some(entry) = &self.entry {
             entry.update(SessionState::Tls, 0);
         }
         let shaken = tokio::select! {
-            shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting) => shaken,
+            shaken = tokio::time::timeout(timeout, accepting) => shaken,
             () = killed(self.entry.as_ref()) => {
                 self.note("", "Ended by an administrator");
                 return None;
@@ -81,28 +165,10 @@ impl Driver<'_> {
         };
         let (failed, server_key) = match shaken {
             Ok((Ok(mut stream), facts)) => {
-                stream.get_mut().0.stop();
-                if !self.is_check {
-                    counter!(HANDSHAKES, "result" => "ok").increment(1);
-                }
-                let connection = stream.get_ref().1;
-                let version = connection.protocol_version().map(|version| format!("{version:?}")).unwrap_or_default();
-                let suite = connection.negotiated_cipher_suite().map(|suite| format!("{:?}", suite.suite()));
-                let tls = format!("version={} cipher={}", version, suite.unwrap_or_default());
-                self.note(&tls, "TLS handshake");
-                if let Some(entry) = &self.entry {
-                    entry.change(|facts| facts.tls = Some(tls.clone()));
-                }
-                self.tls = Some(tls);
-                self.binding = channel_binding(connection, &facts);
-                let shown = connection.peer_certificates();
-                if shown.is_some() && !facts.client_is_proven {
-                    self.note("its signature cannot be verified", "Client certificate ignored");
-                }
-                self.certificate_user = self.user_of_certificate(shown.filter(|_| facts.client_is_proven));
+                self.established(&mut stream, &facts, &heard);
                 return Some(stream);
             }
-            Ok((Err(error), facts)) => (HandshakeFailure::Error(error), facts.server_key_type()),
+            Ok((Err(failure), facts)) => (failure, facts.server_key_type()),
             Err(_) => (HandshakeFailure::TimedOut, None),
         };
         // On a port with implicit TLS, a client that is set up wrongly is silent too.

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use metrics::{counter, describe_counter};
+use posthouse_policy::connector::Exception;
 use posthouse_storage::journal::{Entry, HOUR_MS, Kind};
 use posthouse_storage::sums::{Count, Counts, Dimension, Sums};
 use serde::{Deserialize, Serialize};
@@ -81,6 +82,9 @@ pub struct Refusal {
     /// The session was encrypted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_tls: bool,
+    /// The exception with which the client may get through.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needs: Option<Exception>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]

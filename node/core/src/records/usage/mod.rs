@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use posthouse_policy::connector::RemoteIpRange;
+use posthouse_policy::connector::{Exception, RemoteIpRange};
 use posthouse_policy::state::ClusterState;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::tick::tick;
@@ -40,8 +40,8 @@ pub enum UsageKey {
     /// A connector, and a range of its allowlist.
     Range(Arc<str>, RemoteIpRange),
     Credential(Arc<str>),
-    /// A connector, a protocol error that it tolerated, and the device that made it.
-    Leniency(Arc<str>, Leniency, IpAddr),
+    /// A connector, the name of a protocol error that it tolerated or of an exception, and the device that needed it.
+    Leniency(Arc<str>, &'static str, IpAddr),
 }
 
 /// Counts what is used on this node. Clones share the counts.
@@ -110,7 +110,9 @@ impl UsageKey {
             "u" => Self::Credential(name.into()),
             "l" => {
                 let (leniency, source) = rest.split_once(' ')?;
-                Self::Leniency(name.into(), Leniency::find(leniency)?, source.parse().ok()?)
+                let exception = || leniency.parse().ok().map(Exception::as_str);
+                let known = Leniency::find(leniency).map(Leniency::as_str).or_else(exception)?;
+                Self::Leniency(name.into(), known, source.parse().ok()?)
             }
             _ => return None,
         })
@@ -126,9 +128,7 @@ impl UsageKey {
             Self::Connector(name) => (Kind::USAGE, format!("c\0{name}\0\0")),
             Self::Range(name, range) => (Kind::USAGE, format!("r\0{name}\0{range}\0")),
             Self::Credential(user) => (Kind::USAGE, format!("u\0{user}\0\0")),
-            Self::Leniency(name, leniency, source) => {
-                (Kind::LENIENCY, format!("l\0{name}\0{} {source}\0", leniency.as_str()))
-            }
+            Self::Leniency(name, leniency, source) => (Kind::LENIENCY, format!("l\0{name}\0{leniency} {source}\0")),
         };
         (kind, key.into_bytes())
     }
@@ -205,7 +205,7 @@ impl UsageTracker {
     }
 
     /// Counts a tolerated protocol error. Returns how often this process has lately tolerated it from the device.
-    pub fn count_leniency(&self, connector: &str, leniency: Leniency, source: IpAddr, now_ms: i64) -> u64 {
+    pub fn count_leniency(&self, connector: &str, leniency: &'static str, source: IpAddr, now_ms: i64) -> u64 {
         let key = UsageKey::Leniency(connector.into(), leniency, source.to_canonical());
         self.0.leniencies.change(key.clone(), |sum| Usage::new(now_ms, now_ms, 1).add_to(sum));
         let mut tolerated = lock(&self.0.tolerated);

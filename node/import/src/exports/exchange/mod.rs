@@ -357,7 +357,11 @@ fn access(
             auth.push("basic_auth_require_tls");
         }
         if mechanism("integrated") && !is_built_in {
-            findings.lose(original, "Integrated", "who logs in with a Windows account needs a password here");
+            findings.lose(
+                original,
+                "Integrated",
+                "a client with a Windows account needs a password here, or a listed address and --auth unchecked",
+            );
         }
         findings.leave(
             format!("a login for each client of connector {original} that logs in; passwords cannot be exported"),

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use posthouse_smtp::mail::{ForwardPath, ReversePath};
 
 use super::{Query, SMTP_PORT};
-use crate::advice::{Remedy, command};
+use crate::advice::{CommandLine, Remedy, command};
+use crate::connector::binding::Binding;
 use crate::connector::parameters::ReceiveConnector;
 use crate::connector::permission::Reason;
 use crate::connector::ranges::table::{Candidate, CandidateResult, ConnectorTable, Match};
 use crate::connector::recipient_domain::RecipientDomainPattern;
-use crate::connector::rights::{PermissionGroup, Principal};
-use crate::connector::sender::SenderPattern;
+use crate::connector::rights::{PermissionGroup, Principal, Right, effective_rights};
+use crate::connector::sender::{SenderPattern, SenderRule};
 
 /// Connectors that a suggestion names.
 const RELAYS_SHOWN: usize = 5;
@@ -59,7 +60,7 @@ pub(super) fn fixes(
         Some(Reason::CredentialUnusable) => vec![Remedy::run("", command!("posthousectl credential list"))],
         Some(Reason::NoSubmit(Principal::Anonymous)) => {
             let login = connector.offers_auth(true).then(|| Remedy::words("let the device log in with a credential"));
-            login.into_iter().chain([allowing(table, query)]).collect()
+            login.into_iter().chain([allowing(table, query)]).chain(on_this_port(table, query)).collect()
         }
         Some(Reason::NoSubmit(Principal::Authenticated)) => {
             let groups = with_group(connector, PermissionGroup::ExchangeUsers);
@@ -70,19 +71,14 @@ pub(super) fn fixes(
                 let groups = with_group(connector, PermissionGroup::AnonymousUsers);
                 return vec![Remedy::run("", set("--permission-groups").value(&groups))];
             };
-            // The flag replaces the whole list.
-            let set = command!("posthousectl credential set", credential.user);
-            vec![match query.sender {
-                ReversePath::Null => {
-                    Remedy::words("give the device a sender: only a login for every sender may send without one")
-                }
-                ReversePath::Mailbox(sender) if SenderPattern::is_one_address(&sender.to_string()) => {
-                    Remedy::run("", set.option("--sender", &credential.senders.0).option("--sender", [sender]))
-                }
-                ReversePath::Mailbox(_) => Remedy::words(
-                    "give the device another sender: in a list of senders, this address could mean others",
-                ),
-            }]
+            vec![with_sender(
+                command!("posthousectl credential set", credential.user),
+                credential.senders,
+                query.sender,
+            )]
+        }
+        Some(Reason::NotAllowedSender) => {
+            vec![with_sender(command!("posthousectl connector set", connector.name), &connector.senders, query.sender)]
         }
         Some(Reason::NoRelay(_)) => {
             let own = exact
@@ -115,11 +111,51 @@ pub(super) fn fixes(
     }
 }
 
+/// `set` with the present senders and one more, because the flag replaces the whole list.
+fn with_sender(set: CommandLine, present: &SenderRule, sender: &ReversePath) -> Remedy {
+    match sender {
+        ReversePath::Null => {
+            Remedy::words("give the device a sender: only a login for every sender may send without one")
+        }
+        ReversePath::Mailbox(sender) if SenderPattern::is_one_address(&sender.to_string()) => {
+            Remedy::run("", set.option("--sender", &present.0).option("--sender", [sender]))
+        }
+        ReversePath::Mailbox(_) => {
+            Remedy::words("give the device another sender: in a list of senders, this address could mean others")
+        }
+    }
+}
+
+/// If the device may send without a login on port 25, how its connector there gets the port that the device uses.
+fn on_this_port(table: &ConnectorTable, query: &Query<'_>) -> Option<Remedy> {
+    let (source, port) = (query.source, query.local.port());
+    let listed = table.find(SocketAddr::new(query.local.ip(), SMTP_PORT), source, query.now_ms)?;
+    let connector = &listed.connector;
+    let may_submit = effective_rights(connector, Principal::Anonymous).contains(Right::Submit);
+    let has_port = connector.bindings.iter().any(|binding| binding.port == port);
+    if listed.expired || listed.range.is_all() || !may_submit || has_port {
+        return None;
+    }
+
+    let added = connector.bindings.iter().map(|binding| Binding { port, ..*binding });
+    let bindings: BTreeSet<Binding> = connector.bindings.iter().copied().chain(added).collect();
+    let set = command!("posthousectl connector set", connector.name, "--bindings", list(bindings));
+    Some(Remedy::run(format!("to leave the device as it is, give all clients of {} port {port}", connector.name), set))
+}
+
 /// Suggests how an anonymous client at the device's address could relay: through a relay connector on the same port, on
 /// port 25, or through a new connector.
 fn allowing(table: &ConnectorTable, query: &Query<'_>) -> Remedy {
     let (source, local) = (query.source, query.local);
     let why = format!("if {source} should relay");
+    // At another connector, the device would lose its exception.
+    if let Some(Match { connector, .. }) = table.find(local, source, query.now_ms)
+        && connector.exceptions().next().is_some()
+        && effective_rights(&connector, Principal::Anonymous).contains(Right::Submit)
+    {
+        let set = command!("posthousectl connector set", connector.name, "--relay external");
+        return Remedy::run(format!("if all clients of {} should relay", connector.name), set);
+    }
     let relay_at = |local| {
         // Skip connectors that would refuse the device for another reason.
         let fits = |connector: &&Arc<ReceiveConnector>| {
@@ -127,6 +163,9 @@ fn allowing(table: &ConnectorTable, query: &Query<'_>) -> Remedy {
                 && (query.tls || !connector.require_tls)
                 && connector.allowed_recipient_domains.is_empty()
                 && connector.denied_recipient_domains.is_empty()
+                && (connector.senders.0.is_empty() || connector.senders.allows(query.sender))
+                // Nor does a device get an exception that it does not need.
+                && connector.exceptions().next().is_none()
         };
         let relays = table.connectors().filter(fits).filter(|connector| table.ranges_apply(connector, local, source));
         relays.map(|connector| connector.name.clone()).collect::<Vec<_>>()

@@ -13,7 +13,8 @@
 //! * `RCPT TO:<Postmaster>` is always accepted (RFC 5321 §4.5.1), and so is the postmaster of a node's or connector's
 //!   own name, because people reply to reports. If the connector's `default_domain` is an accepted domain, both mean
 //!   its postmaster, and the decision about that address applies.
-//! * The connector's recipient-domain lists only restrict: they apply last, to recipients that would be accepted.
+//! * The connector's lists of senders and recipient domains only restrict: they apply last, to what would be accepted,
+//!   and to clients with and without a login. The list of senders says nothing about the null reverse-path.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -135,6 +136,8 @@ pub enum Reason {
     NullSender,
     /// The sender would need this right.
     SenderNeeds(Right),
+    /// The connector has a list of senders, and it does not include the sender.
+    NotAllowedSender,
     /// A credential may not use the null reverse-path.
     NullSenderOfCredential,
     /// `Postmaster` without a domain, or at a node's or connector's own name.
@@ -259,7 +262,27 @@ impl Client<'_> {
         Err((refusal, reply::not_authenticated_to_send_anonymous()))
     }
 
+    /// Whether a connector's list of senders applies to the client.
+    #[must_use]
+    pub fn has_sender_list(&self) -> bool {
+        self.connectors().any(|connector| !connector.senders.0.is_empty())
+    }
+
     fn sender(&self, rights: Rights, path: &ReversePath, domains: &dyn Domains) -> Result<Reason, (Reason, Reply)> {
+        let reason = self.sender_by_rights(rights, path, domains)?;
+        let refuses = |connector: &ReceiveConnector| !connector.senders.0.is_empty() && !connector.senders.allows(path);
+        if !path.is_null() && self.connectors().any(refuses) {
+            return Err((Reason::NotAllowedSender, reply::cannot_send_as()));
+        }
+        Ok(reason)
+    }
+
+    fn sender_by_rights(
+        &self,
+        rights: Rights,
+        path: &ReversePath,
+        domains: &dyn Domains,
+    ) -> Result<Reason, (Reason, Reply)> {
         if self.credential.is_some_and(|credential| credential.senders.allows(path)) {
             return Ok(Reason::OwnSender);
         }
@@ -491,6 +514,7 @@ impl fmt::Display for Reason {
             Self::SenderByRight(right) => write!(f, "the sender is allowed by {right}"),
             Self::NullSender => f.write_str("the null reverse-path is allowed"),
             Self::SenderNeeds(right) => write!(f, "the sender is not allowed; it needs the right {right}"),
+            Self::NotAllowedSender => f.write_str("the connector's allowed senders do not include this sender"),
             Self::NullSenderOfCredential => f.write_str("the credential may not use the null reverse-path"),
             Self::Alias => f.write_str("the aliases of the recipient have no end"),
             Self::Postmaster => f.write_str("postmaster is always accepted"),

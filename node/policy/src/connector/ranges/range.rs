@@ -148,6 +148,12 @@ impl RemoteIpRange {
         Self(Ends::V6(Ipv6Addr::UNSPECIFIED, Ipv6Addr::from_bits(u128::MAX)))
     }
 
+    /// Whether it is every address of its family.
+    #[must_use]
+    pub fn is_all(&self) -> bool {
+        [Self::all_v4(), Self::all_v6()].contains(self)
+    }
+
     #[must_use]
     pub const fn first(&self) -> IpAddr {
         match self.0 {

@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use crate::advice::{Warning, WarningKind, command};
 use crate::connector::{
-    self, AuthMechanism, Binding, RangeConflict, ReceiveConnector, Relation, RemoteIpRange, ShadowPolicy,
+    self, AuthMechanism, Binding, Guarded, RangeConflict, ReceiveConnector, Relation, RemoteIpRange, ShadowPolicy,
 };
 use crate::credential::Credential;
 use crate::route::SendConnector;
 use crate::state::Feature;
 use crate::state::apply::{Done, audited, check_put, check_revision, delete, put};
 use crate::state::refusals::{denied, invalid, missing_from, not_found};
+use crate::state::warnings::exceptions::warn_of_exceptions;
 use crate::state::warnings::logins::warn_of_unencrypted_logins;
 use crate::state::warnings::lost_rights::warn_of_lost_rights;
 use crate::state::warnings::relay_gains::{Gains, NEIGHBOURS, ends, gains, is_new_to, relaying_at, shut_out};
@@ -119,6 +120,7 @@ pub(in crate::state) fn put_connector(
     check_total(state)?;
     warnings.extend(warn_of_missing_certificates(&before, state));
     warnings.extend(warn_of_unencrypted_logins(&before, state));
+    warnings.extend(warn_of_exceptions(&before, state, connector));
     // The connector's own ranges were requested and have passed the guard. Report only addresses that fall to another
     // connector, or from a removed expired range to a wider one of this connector.
     if offers_scram(connector) && !before.connectors.get(name).is_some_and(|found| offers_scram(&found.value)) {
@@ -347,8 +349,9 @@ pub(super) fn add_ranges(
     Ok(())
 }
 
-/// Whether anonymous clients could relay from more addresses or to more domains than before; only then is the guard
-/// asked. A change that only restricts, such as disabling a relay, is never refused. `state` is the state before.
+/// Whether anonymous clients could relay from more addresses, to more domains or as more senders than before, or get an
+/// exception; only then is the guard asked. A change that only restricts, such as disabling a relay, is never refused.
+/// `state` is the state before.
 pub(in crate::state) fn widens(
     state: &ClusterState,
     (before, old): (&ReceiveConnector, &Entries),
@@ -356,11 +359,13 @@ pub(in crate::state) fn widens(
     now_ms: i64,
 ) -> bool {
     let covered = |range| old.around(range).is_some_and(|around| around.value.expires_at_ms.is_none());
-    !before.relays_anonymously()
+    (after.relays_anonymously() && !before.relays_anonymously())
+        || after.exceptions().any(|exception| !before.grants(exception))
         || (after.enabled && !before.enabled)
         || after.bindings.iter().any(|binding| !before.bindings.contains(binding))
         || before.allowed_recipient_domains != after.allowed_recipient_domains
         || before.denied_recipient_domains != after.denied_recipient_domains
+        || connector::has_more_senders(after, before)
         || entries.keys().any(|range| !old.contains_key(range) && !covered(range))
         || (before.enabled
             && is_new_to(state, before, entries.keys().filter(|range| !old.contains_key(range)).copied(), now_ms))
@@ -373,11 +378,28 @@ pub(in crate::state) fn guard(
     connector: &ReceiveConnector,
     entries: &Entries,
 ) -> Result<Vec<Warning>, Refusal> {
-    if !connector.relays_anonymously() {
+    if Guarded::of(connector).is_none() {
         return Ok(Vec::new());
     }
     let ranges: Vec<RemoteIpRange> = entries.keys().copied().collect();
+    check_exceptions_are_listed(connector, &ranges)?;
     guard_ranges(state, command, connector, &ranges)
+}
+
+/// Refuses an exception for all addresses. No reason overrides that.
+fn check_exceptions_are_listed(connector: &ReceiveConnector, ranges: &[RemoteIpRange]) -> Result<(), Refusal> {
+    let Some(exception) = connector.exceptions().next() else { return Ok(()) };
+    let Some(world) = ranges.iter().find(|range| range.is_all()) else { return Ok(()) };
+    let (name, flags) = (&connector.name, exception.flags());
+    Err(denied(
+        "PH-CONN-008",
+        format!("{flags} is only for listed addresses"),
+        format!("connector \"{name}\" would have {world}, which is every address"),
+        format!(
+            "give the devices a connector of their own: {}",
+            command!("posthousectl connector create old-devices --like", name, "--from ADDRESS").words(flags)
+        ),
+    ))
 }
 
 fn guard_ranges(
@@ -396,7 +418,11 @@ fn guard_ranges(
         }
         Err(refused) => Err(denied(
             "PH-ALLOW-007",
-            "these ranges would make an open relay",
+            if connector.relays_anonymously() {
+                "these ranges would make an open relay"
+            } else {
+                "these ranges are too open for an exception"
+            },
             refused,
             "narrow the ranges, or accept it on record: --accept-risk --reason TEXT",
         )),
@@ -519,24 +545,23 @@ pub(in crate::state) fn own_addresses_that_relay(state: &ClusterState, now_ms: i
     let own: BTreeSet<IpAddr> = own_addresses(state).into_iter().collect();
     let relaying = own.into_iter().filter_map(|address| {
         let (connector, range) = relaying_at(state, &RemoteIpRange::single(address), now_ms)?;
-        let refusal = connector::GuardRefusal::OwnAddress { connector, range, address };
+        let refusal = connector::GuardRefusal::OwnAddress { connector: Guarded::relay(connector), range, address };
         Some(Warning::new(WarningKind::OwnAddressRelays, refusal.to_string()).about("address", address))
     });
     relaying.collect()
 }
 
-/// The connectors by which one of `addresses` may relay, each with the guard's refusal.
+/// The connectors by which one of `addresses` may relay or has an exception, each with the guard's refusal.
 fn relaying<'a>(
     state: &'a ClusterState,
     addresses: &'a [IpAddr],
 ) -> impl Iterator<Item = (&'a str, connector::GuardRefusal)> {
-    let relays = state.connectors.values().map(|found| &found.value).filter(|found| found.relays_anonymously());
-    relays.filter_map(move |connector| {
+    state.connectors.values().map(|found| &found.value).filter_map(move |connector| {
+        let guarded = Guarded::of(connector)?;
         let entries = state.allowlist.get(&connector.name)?;
         addresses.iter().find_map(|address| {
             let range = entries.around(&RemoteIpRange::single(*address))?.value.range;
-            let connector_name = connector.name.clone();
-            let refused = connector::GuardRefusal::OwnAddress { connector: connector_name, range, address: *address };
+            let refused = connector::GuardRefusal::OwnAddress { connector: guarded.clone(), range, address: *address };
             Some((connector.name.as_str(), refused))
         })
     })

@@ -1,11 +1,11 @@
-//! Finds addresses that may relay after a change and could not before, or only to fewer domains. Removing a range hands
+//! Finds addresses that may relay after a change and could not before, or only to fewer domains or as fewer senders. Removing a range hands
 //! its addresses to the next wider range, which may have more rights; the administrator must learn this from the
 //! command, not from a blocklist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use crate::connector::{Binding, ReceiveConnector, RemoteIpRange, reaches_beyond};
+use crate::connector::{Binding, ReceiveConnector, RemoteIpRange, has_more_senders, reaches_beyond};
 use crate::state::{ClusterState, Entries, RelayGain};
 
 /// Most ranges listed in an answer; the others are counted.
@@ -104,7 +104,7 @@ fn compare(
     now_ms: i64,
 ) -> Gains {
     let mut found = BTreeSet::new();
-    // Recipient-domain lists limit anonymous clients too, so falling to a connector with wider lists is a gain.
+    // Lists of recipient domains and senders limit anonymous clients too, so falling to a connector with wider lists is a gain.
     // Compared once per pair of connectors.
     let mut reached = BTreeMap::new();
     for (binding, mut all) in by_binding {
@@ -123,7 +123,8 @@ fn compare(
                 let earlier = old.winner(range, now_ms);
                 let gains = earlier.is_none_or(|(earlier, relays)| {
                     let pair = (earlier.name.as_str(), connector.name.as_str());
-                    !relays || *reached.entry(pair).or_insert_with(|| reaches_beyond(connector, earlier))
+                    let may_do_more = || reaches_beyond(connector, earlier) || has_more_senders(connector, earlier);
+                    !relays || *reached.entry(pair).or_insert_with(may_do_more)
                 });
                 if gains {
                     found.insert(RelayGain {

@@ -91,6 +91,10 @@ pub enum Note {
     Limit(MessageLimit),
     /// The client stopped in the middle of a message, and its time is over.
     Stalled(Stalled),
+    /// An unchecked login is complete: see [`super::Session::claimed_user`].
+    Claimed,
+    /// The next reply refuses a login only so that the client goes on with another mechanism.
+    OtherMechanism,
 }
 
 /// Where a client stopped.

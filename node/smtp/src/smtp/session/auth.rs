@@ -5,12 +5,13 @@ use std::mem;
 use std::time::Instant;
 
 use super::fault::mechanism_name;
-use super::{Action, AuthOutcome, Awaiting, CloseReason, FaultDetail, Phase, Session, TlsMode};
+use super::{Action, AuthOutcome, Awaiting, CloseReason, FaultDetail, Note, Phase, Session, TlsMode};
 use crate::mail::reply;
 use crate::smtp::Mechanism;
 use crate::smtp::command::AuthCommand;
 use crate::smtp::line::LineError;
 use crate::smtp::sasl::{Exchange, SaslError, Step, encode};
+use crate::smtp::unchecked::{UncheckedExchange, UncheckedStep};
 
 impl Session {
     /// The mechanisms offered in the current state of the session.
@@ -40,6 +41,11 @@ impl Session {
             let (tried, offered) = (mechanism_name(&auth.mechanism), self.mechanisms().collect());
             return self.refuse_command(&reply, Some(FaultDetail::Mechanism { tried, offered, after_starttls }));
         };
+        if let Some(nonce) = self.config.unchecked_nonce {
+            let mut exchange = UncheckedExchange::new(mechanism, nonce);
+            let step = exchange.begin(auth.initial_response.as_deref(), &self.config.fqdn);
+            return self.handle_unchecked_step(exchange, step);
+        }
         match Exchange::begin(mechanism, auth.initial_response.as_deref()) {
             Ok((exchange, step)) => self.handle_sasl_step(exchange, step),
             Err(error) => self.handle_sasl_error(error),
@@ -47,14 +53,37 @@ impl Session {
     }
 
     pub(super) fn handle_sasl_line(&mut self, line: Result<Vec<u8>, LineError>) {
-        let Phase::Sasl(mut exchange) = mem::replace(&mut self.phase, Phase::Command) else {
-            return;
-        };
-        match line.map(|line| exchange.handle_line(&line)) {
-            Ok(Ok(step)) => self.handle_sasl_step(exchange, step),
-            Ok(Err(error)) => self.handle_sasl_error(error),
-            Err(LineError::TooLong) => self.protocol_error(&reply::authentication_line_too_long()),
-            Err(LineError::BareLineEnd) => self.protocol_error(&reply::bare_line_end_in_command()),
+        match (mem::replace(&mut self.phase, Phase::Command), line) {
+            (_, Err(LineError::TooLong)) => self.protocol_error(&reply::authentication_line_too_long()),
+            (_, Err(LineError::BareLineEnd)) => self.protocol_error(&reply::bare_line_end_in_command()),
+            (Phase::Sasl(mut exchange), Ok(line)) => match exchange.handle_line(&line) {
+                Ok(step) => self.handle_sasl_step(exchange, step),
+                Err(error) => self.handle_sasl_error(error),
+            },
+            (Phase::UncheckedSasl(mut exchange), Ok(line)) => {
+                let step = exchange.handle_line(&line);
+                self.handle_unchecked_step(exchange, step);
+            }
+            (_, Ok(_)) => {}
+        }
+    }
+
+    fn handle_unchecked_step(&mut self, exchange: UncheckedExchange, step: Result<UncheckedStep, SaslError>) {
+        match step {
+            Ok(UncheckedStep::Challenge(challenge)) => {
+                self.send(&reply::challenge(challenge));
+                self.phase = Phase::UncheckedSasl(exchange);
+            }
+            Ok(UncheckedStep::Claim(name)) => {
+                self.claimed_user = Some(name);
+                self.act(Action::Note(Note::Claimed));
+                self.send(&reply::authentication_successful());
+            }
+            Ok(UncheckedStep::Declined) => {
+                self.act(Action::Note(Note::OtherMechanism));
+                self.send_idle(&reply::authentication_unsuccessful());
+            }
+            Err(error) => self.handle_sasl_error(error),
         }
     }
 

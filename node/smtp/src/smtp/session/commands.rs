@@ -145,7 +145,7 @@ impl Session {
             }
             // RFC 4954 §4: AUTH is an extension, and HELO offers none. nginx sends it all the same for its clients.
             (Auth(_), _) if !greeted || (self.config.strict_order && !extended) => Some(reply::send_hello_first()),
-            (Auth(_), _) if self.user.is_some() => Some(reply::already_authenticated()),
+            (Auth(_), _) if self.user.is_some() || self.claimed_user.is_some() => Some(reply::already_authenticated()),
             (Auth(_), Some(_)) => Some(reply::auth_during_transaction()),
             (Mail(_), _) if self.tls_missing() => Some(reply::starttls_required()),
             (Mail(_), Some(_)) => Some(reply::sender_already_specified()),

@@ -159,6 +159,8 @@ pub struct SessionConfig {
     pub auth_plaintext: Vec<Mechanism>,
     /// SASL mechanisms offered inside TLS.
     pub auth_tls: Vec<Mechanism>,
+    /// If set, logins are completed without a check, and their challenges have these random octets.
+    pub unchecked_nonce: Option<[u8; 8]>,
     pub limits: Limits,
     /// Whether `EHLO` and `HELO` need a domain of at least two labels; a client without one is disconnected.
     pub require_ehlo_domain: bool,
@@ -197,6 +199,7 @@ impl SessionConfig {
             tls: TlsMode::Off,
             auth_plaintext: Vec::new(),
             auth_tls: Vec::new(),
+            unchecked_nonce: None,
             limits: Limits::default(),
             require_ehlo_domain: false,
             leniencies: Leniencies::all(),

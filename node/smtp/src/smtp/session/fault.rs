@@ -14,8 +14,7 @@ const VERBS: [&str; 14] = [
     "XCLIENT",
 ];
 /// SASL mechanisms that devices know and that are never offered.
-const OTHER_MECHANISMS: [&str; 8] =
-    ["CRAM-MD5", "DIGEST-MD5", "NTLM", "GSSAPI", "XOAUTH2", "OAUTHBEARER", "SCRAM-SHA-1", "ANONYMOUS"];
+const OTHER_MECHANISMS: [&str; 6] = ["DIGEST-MD5", "GSSAPI", "XOAUTH2", "OAUTHBEARER", "SCRAM-SHA-1", "ANONYMOUS"];
 
 /// An error of the client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -42,6 +42,7 @@ use super::command::{self, Chunk, MailCommand, RcptCommand};
 use super::leniency::Leniency;
 use super::line::{LineBuffer, LineEnd, LineError};
 use super::sasl::{Exchange, Mechanism};
+use super::unchecked::UncheckedExchange;
 use crate::mail::trace_header::TransferProtocol;
 use crate::mail::{EnvelopeRecipient, Mailbox, Reply, reply};
 use fault::LineStart;
@@ -90,6 +91,8 @@ pub struct Session {
     /// The user that the client's TLS certificate stands for.
     certificate_user: Option<String>,
     user: Option<String>,
+    /// The name of an unchecked login.
+    claimed_user: Option<String>,
     transaction: Option<Transaction>,
     bypass_size_limit: bool,
     shutting_down: bool,
@@ -120,6 +123,7 @@ pub struct Session {
 enum Phase {
     Command,
     Sasl(Exchange),
+    UncheckedSasl(UncheckedExchange),
     Data(Box<Transfer>),
     /// Discards the octets of a refused chunk, then sends `reply`.
     Discard {
@@ -171,6 +175,12 @@ impl Session {
         self.user.as_deref().or(self.certificate_user.as_deref())
     }
 
+    /// The name that the client gave in an unchecked login. It proves nothing, and the session is anonymous.
+    #[must_use]
+    pub fn claimed_user(&self) -> Option<&str> {
+        self.claimed_user.as_deref()
+    }
+
     #[must_use]
     pub fn is_tls(&self) -> bool {
         self.tls_active
@@ -211,9 +221,8 @@ impl Session {
             (Phase::Closed, _) => SessionState::Closing,
             (_, Some(Awaiting::Committed)) => SessionState::Commit,
             (_, Some(Awaiting::Tls)) => SessionState::Tls,
-            (Phase::Sasl(_), _) | (_, Some(Awaiting::Auth { .. } | Awaiting::Sasl(_) | Awaiting::AuthRefusal)) => {
-                SessionState::Login
-            }
+            (Phase::Sasl(_) | Phase::UncheckedSasl(_), _)
+            | (_, Some(Awaiting::Auth { .. } | Awaiting::Sasl(_) | Awaiting::AuthRefusal)) => SessionState::Login,
             (Phase::Data(_) | Phase::Discard { .. }, _) | (_, Some(Awaiting::DataReady(_))) => SessionState::Data,
             _ if self.has_chunks() => SessionState::Data,
             _ if self.in_transaction() => SessionState::Transaction,
@@ -269,6 +278,7 @@ impl Session {
             tls_mechanisms: Vec::new(),
             certificate_user: None,
             user: None,
+            claimed_user: None,
             transaction: None,
             bypass_size_limit: false,
             shutting_down: false,
@@ -323,6 +333,7 @@ impl Session {
             let greeted = self.hello.take().filter(|_| !needs_hello);
             self.hello = greeted.map(|hello| Hello { name: String::new(), ..hello });
             self.user = None;
+            self.claimed_user = None;
             self.transaction = None;
             self.input.clear();
             self.progress();
@@ -450,7 +461,7 @@ impl Session {
     fn step(&mut self) -> bool {
         match self.phase {
             Phase::Command => self.step_command(),
-            Phase::Sasl(_) => {
+            Phase::Sasl(_) | Phase::UncheckedSasl(_) => {
                 let (bare_lf, mut line) = (self.accepts_bare_lf(), Vec::new());
                 let Some(read) = self.input.next_line(|_| command::AUTH_LINE_MAX, bare_lf, &mut line) else {
                     return false;
@@ -635,7 +646,7 @@ impl Session {
     /// During shutdown, the deadline of a client that has not begun its first message.
     fn first_message_deadline(&self) -> Option<Instant> {
         let is_before = self.shutting_down && self.messages == 0 && self.transaction.is_none() && self.can_proceed();
-        let is_listening = matches!(self.phase, Phase::Command | Phase::Sasl(_));
+        let is_listening = matches!(self.phase, Phase::Command | Phase::Sasl(_) | Phase::UncheckedSasl(_));
         (is_before && is_listening).then(|| self.last_progress.checked_add(FIRST_MESSAGE_GRACE)).flatten()
     }
 

@@ -42,6 +42,7 @@ impl Session {
                 self.config = config;
                 self.hello = hello;
                 self.user = None;
+                self.claimed_user = None;
                 // The certificate belongs to the proxy, not to the client.
                 self.certificate_user = None;
                 self.tls_mechanisms.retain(|mechanism| *mechanism != Mechanism::External);

@@ -18,6 +18,7 @@ pub struct Via {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::spool) enum ClientTls {
     Off,
+    Old,
     Tls12,
     Tls13,
 }
@@ -28,6 +29,7 @@ impl ClientTls {
         match tls {
             None => Self::Off,
             Some(tls) if tls.starts_with("version=TLSv1_3") => Self::Tls13,
+            Some(tls) if tls.starts_with("version=TLSv1_0") || tls.starts_with("version=TLSv1_1") => Self::Old,
             Some(_) => Self::Tls12,
         }
     }
@@ -74,6 +76,7 @@ pub(in crate::spool) fn count_accepted(sums: &Sums, record: &MessageRecord, tls:
             (Count::Messages, 1),
             (Count::MessagesWithTls, (tls != ClientTls::Off).into()),
             (Count::MessagesWithTls13, (tls == ClientTls::Tls13).into()),
+            (Count::MessagesWithOldTls, (tls == ClientTls::Old).into()),
             (Count::Bytes, record.length),
             (Count::Recipients, recipients as u64),
         ])

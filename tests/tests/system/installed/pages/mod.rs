@@ -15,7 +15,7 @@ use posthouse_tests::{Device, claims, needs, shells, until};
 
 use self::backup::{a_trial_of_a_backup_sends_nothing, backups_restore_objects, empty_machines_are_restored};
 use self::migration::exchange_is_switched_off;
-use self::proxies::proxies_keep_the_address_of_a_device;
+use self::proxies::nginx_keeps_the_address_of_a_device;
 use self::virtual_machines::{all_machines_are_restored, one_and_two_machines_are_restored};
 
 #[test]
@@ -29,7 +29,7 @@ fn the_manual_runs_on_the_installed_site() {
         powershell_sends_a_message,
         scripts_use_the_api,
         planned_work_loses_nothing,
-        proxies_keep_the_address_of_a_device,
+        nginx_keeps_the_address_of_a_device,
         backups_restore_objects,
         a_trial_of_a_backup_sends_nothing,
         empty_machines_are_restored,

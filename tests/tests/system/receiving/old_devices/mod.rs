@@ -1,24 +1,63 @@
 //! Every sound device gets through, or its record says what to change; and the advice works as it is printed.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod clients;
+mod logins;
+mod senders;
+mod tls;
+
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
+use posthouse_tests::clients::visitor::CONSOLE;
 use posthouse_tests::{Device, Outcome, TestCluster, Wire, claims, needs};
+
+use self::logins::{
+    a_listed_device_keeps_port_587, an_unchecked_login_gives_no_right, an_unchecked_login_leaves_no_password,
+};
+use self::senders::{a_connector_limits_its_senders, the_console_keeps_a_limit_of_senders};
+use self::tls::{
+    a_fault_in_old_tls_is_answered_late, a_refusal_on_port_465_has_old_tls_too, an_expired_range_gets_no_exception,
+    exceptions_are_only_for_listed_addresses, old_tls_has_a_key_of_its_own, the_advice_gives_old_tls_to_one_device,
+    the_console_names_the_command,
+};
 
 const RSA_ONLY: [&str; 3] = ["-tls1_2", "-cipher", "ECDHE-RSA-AES128-GCM-SHA256"];
 const TLS_1_0: [&str; 3] = ["-tls1", "-cipher", "AES128-SHA:@SECLEVEL=0"];
+/// Not even old TLS has this cipher.
+const NO_COMMON_CIPHER: [&str; 3] = ["-tls1", "-cipher", "CAMELLIA256-SHA:@SECLEVEL=0"];
+
+#[test]
+fn listed_devices_get_their_exceptions() {
+    needs!("openssl");
+    let mut cluster = TestCluster::one_node();
+    claims! {
+        cluster;
+        the_advice_gives_old_tls_to_one_device,
+        an_unchecked_login_gives_no_right,
+        a_connector_limits_its_senders,
+    }
+}
 
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn old_devices_are_served_or_told_why_not() {
     needs!("openssl");
-    let mut cluster = TestCluster::one_node();
+    let mut cluster = TestCluster::one_node_with(CONSOLE);
     claims! {
         cluster;
         a_client_that_knows_only_rsa_is_served,
         the_key_that_a_client_needs_is_named,
         a_client_without_tls_keeps_its_rights,
+        exceptions_are_only_for_listed_addresses,
+        old_tls_has_a_key_of_its_own,
+        a_refusal_on_port_465_has_old_tls_too,
+        a_fault_in_old_tls_is_answered_late,
+        an_expired_range_gets_no_exception,
+        the_console_names_the_command,
+        an_unchecked_login_leaves_no_password,
+        a_listed_device_keeps_port_587,
+        the_console_keeps_a_limit_of_senders,
         a_narrower_connector_names_lost_rights,
         refused_logins_say_what_to_change,
         a_provider_gets_one_author_and_a_sender,
@@ -30,7 +69,22 @@ fn old_devices_are_served_or_told_why_not() {
 fn shakes_hands(source: &str, target: SocketAddr, offer: &[&str]) -> bool {
     let mut client = Command::new("openssl");
     client.args(["s_client", "-starttls", "smtp", "-bind", &format!("{source}:0"), "-connect", &target.to_string()]);
-    client.args(offer).stdin(Stdio::null()).output().unwrap().status.success()
+    let output = client.args(offer).stdin(Stdio::null()).output().unwrap();
+    // It also succeeds if the server ends the handshake with close_notify.
+    output.status.success() && !String::from_utf8_lossy(&output.stdout).contains("Cipher is (NONE)")
+}
+
+/// The line with `heading`, and the indented lines below it.
+fn paragraph<'a>(text: &'a str, heading: &str) -> &'a str {
+    let rest = &text[text.find(heading).unwrap()..];
+    let end = rest.match_indices('\n').find(|(at, _)| !rest[at + 1..].starts_with(' '));
+    &rest[..end.map_or(rest.len(), |(at, _)| at)]
+}
+
+/// Follows what `command` advises for a device on one port.
+fn follow_advice(cluster: &TestCluster, command: &str, source: &str, port: u16) {
+    let heading = format!("If {source} cannot be changed, on port {port}:");
+    cluster.ctl.follow(paragraph(&cluster.ctl.until_it_says(command, &heading), &heading), "");
 }
 
 fn relays(cluster: &TestCluster, source: &str) -> bool {
@@ -64,14 +118,16 @@ fn a_client_without_tls_keeps_its_rights(cluster: &TestCluster) {
         Wire::greeted(source, target).unwrap().command("EHLO device.example").unwrap().contains("STARTTLS")
     };
     // Inside a range, listed by itself beside others, and alone in its connector.
-    for (source, part) in [("127.0.31.43", "127.0.31.43"), ("127.0.32.1", "127.0.32.1"), ("127.0.33.1", "Anon Relay")] {
-        assert!(!shakes_hands(source, cluster.smtp, &TLS_1_0));
-        ctl.follow(&ctl.until_it_says("tls check --failed", &format!("{source} is too old")), part);
+    for source in ["127.0.31.43", "127.0.32.1", "127.0.33.1"] {
+        assert!(!shakes_hands(source, cluster.smtp, &NO_COMMON_CIPHER));
+        let advice = format!("{source} is too old");
+        let text = ctl.until_it_says("tls check --failed", &advice);
+        assert!(!text.contains(&format!("If {source} cannot be changed")), "old TLS has no such cipher: {text}");
+        ctl.follow(paragraph(&text, &advice), "");
         assert!(!offers_tls(source, cluster.smtp) && relays(cluster, source), "{source}");
     }
     assert!(offers_tls("127.0.31.44", cluster.smtp));
-    assert!(!shakes_hands("127.0.34.1", cluster.submission, &TLS_1_0));
-    ctl.follow(&ctl.until_it_says("tls check --failed", "127.0.34.1 is too old"), "127.0.34.1");
+    ctl.says("connector create submission-no-tls --like submission --from 127.0.34.1 --tls off", 0, &[]);
     let mut wire = Wire::greeted("127.0.34.1", cluster.submission).unwrap();
     wire.expect_to("EHLO device.example", "250").unwrap();
     assert!(wire.auth_plain(&cluster.user, &cluster.password).unwrap().starts_with("235"));

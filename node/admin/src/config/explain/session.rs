@@ -232,7 +232,7 @@ mod tests {
     use posthouse_policy::connector::{Binding, PermissionGroup, RemoteIpRange};
     use posthouse_policy::state::{AllowlistEntry, StateView, Versioned};
 
-    use super::super::explain::explain_ip;
+    use super::super::explain_ip;
     use super::*;
 
     /// A cluster with one connector.

@@ -1,6 +1,9 @@
 //! `explain ip`: which connector would accept a device's mail, and where the mail would go. Uses the same functions as
 //! SMTP sessions.
 
+mod old_device;
+mod session;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -8,8 +11,8 @@ use posthouse_client::advice::remedy_out;
 use posthouse_core::counts::Quotas;
 use posthouse_policy::advice::{Remedy, command};
 use posthouse_policy::connector::{
-    AllowlistRange, ConnectorTable, CredentialFacts, Explanation, OverQuota, Query, Reason, ReceiveConnector,
-    RemoteIpRange, Right, SMTP_PORT, Step, StepKind, addressee, explain, sender_of,
+    AllowlistRange, ConnectorTable, CredentialFacts, Exception, Explanation, OverQuota, Query, Reason,
+    ReceiveConnector, RemoteIpRange, Right, SMTP_PORT, Step, StepKind, addressee, explain, sender_of,
 };
 use posthouse_policy::credential::{Account, Credential, Proof};
 use posthouse_policy::limits::QuotaAccount;
@@ -22,7 +25,8 @@ use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{ForwardPath, Mailbox, Reply, reply};
 use tonic::Status;
 
-use crate::config::explain_session::{Said, Sessions};
+use self::old_device::OldDevice;
+use self::session::{Said, Sessions};
 use crate::input;
 use crate::problem::{not_found, reject};
 
@@ -65,14 +69,20 @@ pub(crate) fn explain_ip(
     let said = Said::read(request, sessions.as_ref())?;
     let (sender, recipients) = (&said.sender, &said.recipients);
     let place = (Some(source), decides.as_ref().map(|connector| connector.name.as_str()));
+    let is_unchecked = decides.as_ref().is_some_and(|connector| connector.grants(Exception::UncheckedLogin));
+    // Such a connector looks at no name.
+    let unchecked_login = request.unchecked_login || is_unchecked && !request.user.is_empty();
+    let request = &v1::ExplainIpRequest { unchecked_login, tls: request.tls || request.old_tls, ..request.clone() };
+    let account = if unchecked_login { None } else { account };
     let credential = match (request.user.as_str(), account) {
         ("", _) => None,
+        _ if unchecked_login => None,
         // A credential that does not allow the address or the connector explains the refusal.
         (_, Some(account)) => Some(view.state.credential_of(account, place, now_ms).or_else(|cause| {
             view.state
                 .credentials_of(account)
                 .next()
-                .ok_or_else(|| reject(super::directory::UNKNOWN, "the account cannot log in", cause))
+                .ok_or_else(|| reject(crate::config::directory::UNKNOWN, "the account cannot log in", cause))
         })?),
         (user, None) => {
             let found = view.state.credentials.get(&Credential::canonical_user(user));
@@ -126,6 +136,7 @@ pub(crate) fn explain_ip(
         }
     }
     let refused_form = decides.and_then(|connector| said.add_refusals(&mut answer, &connector));
+    let refused_form = OldDevice { view, request, local, source }.refuse(&mut answer).or(refused_form);
     refuse_size(&mut answer, request.size);
     let user = account.map(|account| account.user.as_str()).or_else(|| credential.map(|found| found.user.as_str()));
     let name = answer.winner.as_ref().map(|winner| winner.connector.name.clone()).unwrap_or_default();
@@ -210,7 +221,7 @@ pub(crate) fn explain_ip(
                 .to_owned()
         }
         Some(Some(_)) => match route {
-            Some(route) => format!("{} via route \"{}\"", super::route::destination(route), route.name),
+            Some(route) => format!("{} via route \"{}\"", crate::config::route::destination(route), route.name),
             None => "no route: it would wait (posthousectl route add)".to_owned(),
         },
     };
@@ -252,7 +263,7 @@ pub(crate) fn explain_ip(
         new_sender: answer.new_sender.as_ref().map(|(sender, _)| sender.to_string()).unwrap_or_default(),
         rewrite: answer.new_sender.and_then(|(_, rewrite)| rewrite).unwrap_or_default(),
         route: route.map(|route| route.name.clone()).unwrap_or_default(),
-        destination: route.map(|route| super::route::destination(route)).unwrap_or_default(),
+        destination: route.map(|route| crate::config::route::destination(route)).unwrap_or_default(),
         next_hop,
         notes,
         refused_by_next_hop,
