@@ -152,6 +152,7 @@ fn parameters_with_a_counterpart_are_carried_over() {
     let route = json!({
         "address_spaces": ["*"], "smart_hosts": ["out.corp.example:10465", "standby.corp.example:25"],
         "tls": "verified", "tls_on_connect": "yes", "delay_notification_timeout": "2h",
+        "max_recipients_per_message": 50, "max_connections_total": 20,
     });
     assert_eq!(written.config["route"], json!({"default": route}));
     assert_eq!(written.config["connector"]["mynetworks"]["require_tls"], true);
@@ -194,12 +195,31 @@ fn only_mydestination_loses_the_name_of_the_host() {
 }
 
 #[test]
+fn routes_get_the_pace_of_their_transport() {
+    let route = |parameters: &str, tables: &[(&str, &str)]| {
+        server(&format!("relayhost = [out.corp.example]\n{parameters}"), tables).config["route"].clone()
+    };
+    let limited = route("smtp_destination_recipient_limit = 20\nsmtp_destination_concurrency_limit = 2", &[]);
+    assert_eq!(limited["default"]["max_recipients_per_message"], 20);
+    assert_eq!(limited["default"]["max_connections_total"], 2);
+    let delayed = route("default_destination_rate_delay = 2s\nsmtp_connection_cache_on_demand = no", &[]);
+    let keys = ["max_connections_total", "rate_per_minute_total", "max_messages_per_connection"];
+    assert_eq!(keys.map(|key| &delayed["default"][key]), [1, 30, 1]);
+    names(&server("smtp_transport_rate_delay = 10s", &[]), &["not for all next hops together"]);
+
+    // Two routes would each open two connections.
+    let table = [("t", "a.example smtp:[mx.corp.example]\nb.example smtp:[mx.corp.example]\n")];
+    let shared = route("default_destination_concurrency_limit = 2\ntransport_maps = hash:t", &table);
+    assert_eq!(shared["a.example"]["address_spaces"], json!(["a.example", "b.example"]));
+}
+
+#[test]
 fn networks_with_a_condition_get_a_connector() {
     let written = sample("allowed-senders");
     let connector = &written.config["connector"]["mynetworks"];
     assert_eq!(connector["remote_ip_ranges"], json!(["10.20.31.0/24", "10.20.32.0/24"]));
-    assert!(connector["permission_groups"].is_null() && connector["rights"].is_null(), "{connector}");
-    names(&written, &["(corp.example OK)", "connector set mynetworks --relay external"]);
+    assert!(written.relays("mynetworks") && connector["senders"] == json!(["@*.corp.example"]), "{connector}");
+    names(&written, &["(corp.example OK)", "also apply to From"]);
     assert!(!written.has_task("connector set default"), "{}", written.markdown);
     names(&sample("allowed-recipients"), &["--relay external --allowed-recipient-domains '*.partner.example'"]);
     // A table that only refuses senders leaves the right.

@@ -49,6 +49,7 @@ pub(in crate::exports) fn networks(
     sorted.sort_by(|a, b| a.first().cmp(&b.first()).then_with(|| b.last().cmp(&a.last())));
     let mut around: Vec<(RemoteIpRange, Outcome)> = Vec::new();
     let mut best_of_everyone = 0;
+    let mut carried = BTreeSet::new();
     for network in sorted {
         while around.last().is_some_and(|(outer, _)| !network.is_within(outer)) {
             around.pop();
@@ -57,6 +58,26 @@ pub(in crate::exports) fn networks(
         let (at_best, conditions) = ask_all(&lists, &network, true);
         if around.is_empty() {
             best_of_everyone = reach(&at_best);
+        }
+        if let [only] = conditions.as_slice()
+            && !only.senders.is_empty()
+            && outcome == Outcome::Refused
+            && at_best != Outcome::Refused
+        {
+            // A sender is no proof, so only an address gives the right to relay.
+            let may_relay = reach(&at_best) == 2 && best_of_everyone < 2;
+            let list = of_clients(&lists).find(|clients| clients.step(&network).is_some());
+            let inner = match at_best {
+                Outcome::Relay(_) if may_relay => at_best,
+                _ if may_relay => Outcome::Relay(list.map_or("clients", |clients| &clients.name).to_owned()),
+                _ => Outcome::Internal,
+            };
+            if best_of_everyone == 2 {
+                findings.lose(&server.file, "right to relay", format!("every address has it by {}", only.text));
+            }
+            carried.insert(Rc::clone(only));
+            outcome = Outcome::OfSenders(Box::new(inner), only.senders.clone());
+        } else if around.is_empty() {
             if outcome == Outcome::Refused && at_best != Outcome::Refused {
                 let what =
                     "connector default refuses all messages; open it if other addresses may send to accepted domains";
@@ -80,7 +101,34 @@ pub(in crate::exports) fn networks(
         }
         around.push((network, outcome));
     }
+    name_sender_lists(server, &lists, &carried, findings);
     Ok(answers)
+}
+
+/// Names the lists of senders that no connector has, and how the `carried` lists differ here.
+fn name_sender_lists(
+    server: &Parameters,
+    lists: &[Vec<Rule>],
+    carried: &BTreeSet<Rc<Condition>>,
+    findings: &mut Findings,
+) {
+    for rule in lists.iter().flatten() {
+        match rule {
+            Rule::Maybe(condition) if carried.contains(condition) => {
+                let what = format!("two details of {}", condition.text);
+                findings.lose(
+                    &server.file,
+                    what,
+                    "the senders of a connector also apply to From, and allow the empty sender",
+                );
+            }
+            Rule::Maybe(condition) if !condition.senders.is_empty() => {
+                let why = "a connector has these senders only where Postfix refuses all others, whatever the recipient";
+                findings.lose(&server.file, &condition.text, why);
+            }
+            _ => {}
+        }
+    }
 }
 
 fn of_clients(lists: &[Vec<Rule>]) -> impl Iterator<Item = &Clients> {
@@ -93,6 +141,7 @@ fn reach(outcome: &Outcome) -> u8 {
         Outcome::Refused => 0,
         Outcome::Internal | Outcome::Conditional { .. } => 1,
         Outcome::Relay(_) | Outcome::Open => 2,
+        Outcome::OfSenders(outcome, _) => reach(outcome),
     }
 }
 

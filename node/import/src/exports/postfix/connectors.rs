@@ -41,10 +41,10 @@ pub(super) fn connectors(
     let mut taken: BTreeSet<String> = [DEFAULT, "submission", "submissions"].map(str::to_owned).into();
     let mut versions = Vec::new();
     for ((is_default, outcome, is_exempt), ranges) in groups.clone() {
-        let original = match &outcome {
+        let original = match outcome.with_right_sender() {
             _ if is_default => "all other clients",
             Outcome::Relay(list) | Outcome::Conditional { list, .. } => list,
-            Outcome::Internal | Outcome::Open => "accepted domains only",
+            Outcome::Internal | Outcome::Open | Outcome::OfSenders(..) => "accepted domains only",
             Outcome::Refused => "refused",
         };
         let mut here = slug(original, "");
@@ -59,10 +59,10 @@ pub(super) fn connectors(
             let mut names = [base.clone(), format!("{base}-postfix")].into_iter().chain(others);
             here = names.find(|name| taken.insert(name.clone())).unwrap_or_default();
         }
-        let mut keys = limits(server, is_exempt)?;
+        let mut keys = limits(server, &outcome, is_exempt)?;
         keys.extend(common.iter().cloned());
         keys.extend(access(&outcome, &here, recipients, findings));
-        if !takes_bare_lf(server, &outcome)? {
+        if !takes_bare_lf(server, outcome.with_right_sender())? {
             keys.push(("bare_linefeed_rejection_enabled".to_owned(), true.into()));
             let what = format!("lines that end with CR CR LF on connector {here}; the command also accepts LF alone");
             let command = command!("posthousectl connector set", here, "--bare-linefeed-rejection-enabled", "false");
@@ -75,7 +75,7 @@ pub(super) fn connectors(
         let (valid, invalid) = connector_keys(original, &keys)
             .map_err(|failure| failure.in_file(&server.file, "correct the value").with_code(code::IMPORT))?;
         for (key, cause) in invalid {
-            if key.ends_with("_recipient_domains") {
+            if key.ends_with("_recipient_domains") || key == "senders" {
                 let fix = "leave domains out of transport_maps; without the list, clients could send to more";
                 return Err(wrong(&server.file, format!("connector {here} cannot have its {key}"), cause, fix));
             }
@@ -127,6 +127,11 @@ fn access(outcome: &Outcome, connector: &str, recipients: &Recipients, findings:
         }
         (Outcome::Internal | Outcome::Open, _) => internal(),
         (Outcome::Refused, _) => Keys::new(),
+        (Outcome::OfSenders(outcome, senders), _) => {
+            let mut keys = access(outcome, connector, recipients, findings);
+            keys.push(("senders".to_owned(), json!(senders)));
+            keys
+        }
         (Outcome::Conditional { conditions, may_relay, is_refused, .. }, relaying) => {
             let relaying = relaying.as_ref().filter(|_| *may_relay);
             leave_right(connector, conditions, relaying.is_some(), *is_refused, findings);
@@ -151,6 +156,10 @@ fn leave_right(
         [only] if is_refused && !only.recipient_domains.is_empty() => {
             command = command.option("--allowed-recipient-domains", [only.recipient_domains.join(",")]);
             "for these domains alone"
+        }
+        _ if let Some(limiting) = conditions.iter().find(|condition| !condition.senders.is_empty()) => {
+            command = command.option("--sender", &limiting.senders);
+            "for these senders, and refuses all messages of other senders"
         }
         _ => "for every message",
     };

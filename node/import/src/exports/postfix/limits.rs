@@ -22,7 +22,7 @@ const ERRORS: u32 = 20;
 ///
 /// # Errors
 /// When a value cannot be read.
-pub(super) fn limits(server: &Parameters, is_exempt: bool) -> Result<Keys, InputError> {
+pub(super) fn limits(server: &Parameters, outcome: &Outcome, is_exempt: bool) -> Result<Keys, InputError> {
     let mut keys = Keys::new();
     let mut add = |ours: &str, text: String| {
         // In Postfix, 0 is no limit.
@@ -44,6 +44,10 @@ pub(super) fn limits(server: &Parameters, is_exempt: bool) -> Result<Keys, Input
     } else {
         add("max_inbound_connection_per_source", server.text("smtpd_client_connection_count_limit")?);
         add("message_rate_limit", messages_per_minute(server)?);
+    }
+    // Postfix ends no session for its age. Clients that may relay have a day anyway.
+    if !matches!(outcome.with_right_sender(), Outcome::Relay(_) | Outcome::Refused) {
+        add("connection_timeout", "1d".to_owned());
     }
     if seconds(&server.text("smtpd_error_sleep_time")?, 's') == Some(0) {
         add("tarpit_interval", "0s".to_owned());

@@ -12,6 +12,7 @@ mod lists;
 pub(super) mod networks;
 pub(super) mod next_hops;
 mod others;
+mod pace;
 mod recipients;
 pub(super) mod restrictions;
 mod routes;

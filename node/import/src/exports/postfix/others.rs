@@ -9,7 +9,9 @@ use crate::exports::unread::NOT_READ;
 
 /// Names every parameter that is not read.
 pub(super) fn others(server: &Parameters, findings: &mut Findings) {
-    let is_read = |name: &str| [READ, &PASSED, &RELAYING, &EXCEPTIONS].iter().any(|names| names.contains(&name));
+    let is_read = |name: &str| {
+        [READ, &PASSED, &RELAYING, &EXCEPTIONS].iter().any(|names| names.contains(&name)) || super::pace::is_read(name)
+    };
     for (name, value) in server.changed().filter(|(name, _)| !is_read(name)) {
         let is_secret = ["passw", "_pw", "secret"].iter().any(|part| name.contains(part))
             || server.written("smtp_sasl_password_maps").contains(name);
@@ -59,6 +61,7 @@ const DECIDING: &[(&[&str], &str)] = &[
         "there are no mailboxes here; these domains need a route to their mail server",
     ),
     (&["defer_transports"], "Postfix keeps these messages, and here they leave; queue rules add hold keeps them"),
+    (&["*_transport_rate_delay"], "the routes keep this pace for each next hop, not for all next hops together"),
     (&["smtp_tcp_port"], "a smart host without a port, and every mail server of a domain, has port 25 here"),
     (&["disable_dns_lookups", "smtp_dns_support_level"], "a route by MX asks for MX records here"),
 ];
@@ -95,6 +98,8 @@ const READ: &[&str] = &[
     "smtpd_enforce_tls",
     "delay_warning_time",
     "maximal_queue_lifetime",
+    "minimal_backoff_time",
+    "maximal_backoff_time",
     "transport_maps",
     "sender_dependent_relayhost_maps",
     "smtp_sasl_password_maps",

@@ -52,7 +52,8 @@ impl Recipients {
         let accepted = accepted.iter().map(|pattern| {
             let Domain { itself, below, .. } = pattern.domain;
             let class = if pattern.has_subdomains { below.class } else { itself.class };
-            let has_host = |found: &Destination| matches!(&found.plan.usual.way, Way::Smtp(hops) if !hops.is_empty());
+            let has_host =
+                |found: &Destination| matches!(&found.plan.usual.way, Way::Smtp(hops, _) if !hops.is_empty());
             let has_route = |found: &Destination| has_host(found) && (found.has_line || found.plan != others.plan);
             Accepted {
                 name: pattern.text(),

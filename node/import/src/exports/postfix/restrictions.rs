@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 use posthouse_client::InputError;
-use posthouse_policy::connector::{RecipientDomainPattern, RemoteIpRange};
+use posthouse_policy::connector::{RecipientDomainPattern, RemoteIpRange, SENDERS_MAX, SenderPattern};
 
 use super::file::{Entry, Parameters, Table};
 use super::networks::{Membership, cidr_key, indexed_key, is_cidr, my_networks};
@@ -38,6 +38,8 @@ pub(in crate::exports) enum Outcome {
     Refused,
     /// Nothing decided.
     Open,
+    /// The same as the other outcome, but only with these senders.
+    OfSenders(Box<Self>, Vec<String>),
     /// Send more if conditions are met that a connector cannot check.
     Conditional {
         /// The list that has the client.
@@ -57,6 +59,21 @@ pub(in crate::exports) struct Condition {
     pub(super) text: String,
     /// Not empty if it permits these recipients and does nothing else.
     pub(super) recipient_domains: Vec<String>,
+    /// Not empty if it permits these senders and does nothing else.
+    pub(super) senders: Vec<String>,
+}
+
+impl Condition {
+    fn new(text: String) -> Self {
+        Self { text, recipient_domains: Vec::new(), senders: Vec::new() }
+    }
+}
+
+impl Outcome {
+    /// What a client may do with a sender that is allowed.
+    pub(super) fn with_right_sender(&self) -> &Self {
+        if let Self::OfSenders(outcome, _) = self { outcome } else { self }
+    }
 }
 
 /// What a restriction does with a client.
@@ -214,7 +231,7 @@ fn other(server: &Parameters, name: &str, text: &str, findings: &mut Findings) -
             return Ok(None);
         }
     };
-    let mut condition = Condition { text: text.to_owned(), recipient_domains: Vec::new() };
+    let mut condition = Condition::new(text.to_owned());
     let mut may_permit = true;
     // The table need not be copied, because it is not carried over.
     if let (true, Ok(Table::Read(_, entries))) = (restriction.ends_with("_access"), server.table(argument, name)) {
@@ -223,14 +240,43 @@ fn other(server: &Parameters, name: &str, text: &str, findings: &mut Findings) -
         condition.text = format!("{text} ({})", lines.chain(more).collect::<Vec<_>>().join("; "));
         let step = |entry: &Entry| action(name, argument, &entry.value, &mut Findings::default());
         may_permit = entries.iter().filter_map(step).any(|step| !matches!(step, Step::End(Outcome::Refused)));
+        let with_subdomains = server.matches_subdomains("smtpd_access_maps")?;
+        if restriction == "check_sender_access" {
+            condition.senders = permitted_senders(&entries, with_subdomains).unwrap_or_default();
+        }
         if restriction == "check_recipient_access" {
-            let with_subdomains = server.matches_subdomains("smtpd_access_maps")?;
             let domains: Option<_> = entries.iter().map(|entry| permitted_domain(entry, with_subdomains)).collect();
             condition.recipient_domains = domains.unwrap_or_default();
         }
     }
-    findings.lose(name, &condition.text, why);
+    // A list of senders is named when it is known whether a connector has it.
+    if condition.senders.is_empty() {
+        findings.lose(name, &condition.text, why);
+    }
     Ok(may_permit.then(|| Rule::Maybe(Rc::new(condition))))
+}
+
+/// The senders of a table whose lines are like `corp.example OK`; `None` if a connector cannot have exactly these.
+fn permitted_senders(entries: &[Entry], with_subdomains: bool) -> Option<Vec<String>> {
+    let mut senders = Vec::new();
+    for Entry { key, value, .. } in entries {
+        if !value.eq_ignore_ascii_case("OK") || key.contains('*') {
+            return None;
+        }
+        let pattern = match key.strip_prefix('.') {
+            // Postfix never looks these up. The empty sender is allowed here anyway.
+            _ if key == "<>" || key.starts_with('@') => continue,
+            Some(_) if with_subdomains => continue,
+            // Our pattern includes the domain itself.
+            Some(parent) if entries.iter().any(|entry| entry.key == parent) => format!("@*.{parent}"),
+            Some(_) => return None,
+            None if key.contains('@') => key.clone(),
+            None if with_subdomains => format!("@*.{key}"),
+            None => format!("@{key}"),
+        };
+        senders.push(pattern.parse::<SenderPattern>().ok()?.to_string());
+    }
+    (senders.len() <= SENDERS_MAX).then_some(senders)
 }
 
 /// The recipients of the line `partner.example OK`; `None` for any other kind of line.
@@ -261,7 +307,7 @@ fn clients(server: &Parameters, parameter: &str, table: &str, findings: &mut Fin
         let why = "a program or pattern decides; look whether it refuses clients that relay here";
         let text = format!("check_client_access {table}");
         findings.lose(parameter, &text, why);
-        return Ok(Rule::Maybe(Rc::new(Condition { text, recipient_domains: Vec::new() })));
+        return Ok(Rule::Maybe(Rc::new(Condition::new(text))));
     };
     let is_cidr = is_cidr(table);
     let mut list = Vec::new();

@@ -19,9 +19,13 @@ use crate::exports::sending::Routes;
 /// Address spaces of one route.
 const SPACES_MAX: usize = 1_000;
 /// Postfix's name with its unit where the value has none, and our name.
-const TIMES: [(&str, char, &str); 2] = [
+const TIMES: [(&str, char, &str); 6] = [
     ("delay_warning_time", 'h', "delay_notification_timeout"),
     ("maximal_queue_lifetime", 'd', "message_expiration_timeout"),
+    ("minimal_backoff_time", 's', "glitch_retry_interval"),
+    ("minimal_backoff_time", 's', "transient_failure_retry_interval"),
+    ("maximal_backoff_time", 's', "message_retry_interval"),
+    ("maximal_backoff_time", 's', "outbound_connection_failure_retry_interval"),
 ];
 /// The longest time of a route.
 const SECS_MAX: u64 = 366 * 86_400;
@@ -37,6 +41,8 @@ pub(super) fn routes(
     let mut writer = Writer::new(server, logins, findings)?;
     // The address spaces of each sender's routes.
     let mut of_senders: BTreeMap<(&str, &Way), Vec<String>> = BTreeMap::new();
+    // The name, address spaces and way of the other routes.
+    let mut usual: Vec<(String, Vec<String>, &Way)> = Vec::new();
     for (space, plan) in spaces(destinations) {
         let original = match space.as_str() {
             "*" => "relayhost".to_owned(),
@@ -45,11 +51,23 @@ pub(super) fn routes(
             }
         };
         writer.name_lost(&space, &plan.usual);
-        writer.add(&original, std::slice::from_ref(&space), None, &plan.usual.way, Keys::new())?;
+        let way = &plan.usual.way;
+        // Each route has its own limits, so the domains of a next hop with strict limits share a route.
+        let mut shared = None;
+        if way.has_strict_limits() {
+            shared = usual.iter_mut().rfind(|(_, spaces, known)| *known == way && spaces.len() < SPACES_MAX);
+        }
+        match shared {
+            Some((_, spaces, _)) => spaces.push(space.clone()),
+            None => usual.push((original, vec![space.clone()], way)),
+        }
         for (sender, delivery) in &plan.senders {
             writer.name_lost_of(sender, delivery);
             of_senders.entry((sender, &delivery.way)).or_default().push(space.clone());
         }
+    }
+    for (original, spaces, way) in usual {
+        writer.add(&original, &spaces, None, way, Keys::new())?;
     }
     let addresses = of_senders.keys().filter_map(|(sender, _)| sender.rsplit_once('@'));
     let with_addresses: BTreeSet<&str> =
@@ -59,6 +77,10 @@ pub(super) fn routes(
         // The route of an address comes before that of its domain.
         if sender.strip_prefix('@').is_some_and(|domain| with_addresses.contains(domain)) {
             keys.push(("cost".to_owned(), 2.into()));
+        }
+        if way.has_strict_limits() {
+            let why = "its route has the limits by itself, and Postfix counts all senders of a next hop together";
+            writer.findings.lose(sender, "the shared limits of its next hop", why);
         }
         for spaces in spaces.chunks(SPACES_MAX) {
             writer.add(&format!("from {sender}"), spaces, Some(sender), way, keys.clone())?;
@@ -83,7 +105,7 @@ fn spaces(destinations: &Destinations) -> Vec<(String, &Plan)> {
         let (is_below_needed, is_alike) = (is_needed(&domain.below, &wider), domain.below.plan == domain.itself.plan);
         if is_below_needed {
             spaces.push((format!("*.{name}"), &domain.below.plan));
-            if domain.below.plan.deliveries().any(|delivery| matches!(delivery.way, Way::Smtp(_))) {
+            if domain.below.plan.deliveries().any(|delivery| matches!(delivery.way, Way::Smtp(..))) {
                 wider.insert(name, &domain.below.plan);
             }
         }
@@ -135,7 +157,7 @@ impl<'a> Writer<'a> {
     /// Names a delivery that no route can make.
     fn name_lost(&mut self, space: &str, delivery: &Delivery) {
         let why = match delivery.way {
-            Way::Smtp(_) => return,
+            Way::Smtp(..) => return,
             Way::Closed if space == "*" => "Postfix sends nothing outside, so there is no route for *",
             Way::Closed => "Postfix sends nothing there, so there is no route",
             Way::Other => "it is a mailbox, a program or a service of master.cf; messages take a wider route, or wait",
@@ -144,7 +166,7 @@ impl<'a> Writer<'a> {
     }
 
     fn name_lost_of(&mut self, sender: &str, delivery: &Delivery) {
-        if !matches!(delivery.way, Way::Smtp(_)) {
+        if !matches!(delivery.way, Way::Smtp(..)) {
             let why = "routes deliver by SMTP; the messages of this sender take the route of other senders";
             self.findings.lose(sender, &delivery.source, why);
         }
@@ -159,9 +181,10 @@ impl<'a> Writer<'a> {
         way: &Way,
         more: Keys,
     ) -> Result<(), InputError> {
-        let Way::Smtp(hops) = way else { return Ok(()) };
+        let Way::Smtp(hops, pace) = way else { return Ok(()) };
         let mut keys = Keys::from([("address_spaces".to_owned(), json!(spaces))]);
         keys.extend(self.common.iter().cloned().chain(more));
+        keys.extend(pace.keys(!hops.is_empty()));
         let of = spaces.first().map_or("*", String::as_str);
         if let Some((_, login)) = hops.first() {
             let fallbacks = self.fallbacks.iter().map(|host| (host.clone(), self.logins.at(host, sender)));

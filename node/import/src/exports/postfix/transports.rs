@@ -10,6 +10,7 @@ use posthouse_policy::connector::SenderPattern;
 use super::classes::{Class, Classes, Region, domain};
 use super::file::Parameters;
 use super::next_hops::{Host, Login, Logins, next_hops, sender_keys};
+use super::pace::Pace;
 use crate::exports::findings::Findings;
 use crate::exports::record::wrong;
 
@@ -60,7 +61,7 @@ pub(super) struct Delivery {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Way {
     /// To these hosts, each with its login; without hosts, to the mail servers of the recipient.
-    Smtp(Vec<(Host, Option<Login>)>),
+    Smtp(Vec<(Host, Option<Login>)>, Pace),
     /// Postfix refuses, keeps or discards the message.
     Closed,
     /// To a mailbox, a program, or a service that only `master.cf` explains.
@@ -70,6 +71,13 @@ pub(super) enum Way {
 impl PartialEq for Delivery {
     fn eq(&self, other: &Self) -> bool {
         self.way == other.way
+    }
+}
+
+impl Way {
+    /// Whether it leads to smart hosts whose limits are lower than usual.
+    pub(super) fn has_strict_limits(&self) -> bool {
+        matches!(self, Self::Smtp(hops, pace) if !hops.is_empty() && pace.is_strict())
     }
 }
 
@@ -242,7 +250,8 @@ impl<'a> Resolver<'a> {
                     let login = self.logins.at(&host, sender);
                     (host, login)
                 };
-                Way::Smtp(next_hops(&hop).ok_or_else(invalid)?.into_iter().map(with_login).collect())
+                let hops = next_hops(&hop).ok_or_else(invalid)?.into_iter().map(with_login).collect();
+                Way::Smtp(hops, Pace::read(self.server, service)?)
             }
             "error" | "retry" | "discard" => Way::Closed,
             _ => Way::Other,

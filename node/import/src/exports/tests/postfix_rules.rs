@@ -159,3 +159,33 @@ fn an_unknown_word_stops_the_import() {
         assert!(postfix(&format!("{line} # office\n"), &[]).is_err(), "{line}");
     }
 }
+
+/// The value of a key in the connector of an address.
+fn key_of(found: &Found, address: &str, key: &str) -> serde_json::Value {
+    let address = range(address);
+    let all = found.versions.iter().flat_map(|version| version.ranges.iter().map(move |range| (range, &version.keys)));
+    let (_, keys) = all.filter(|(range, _)| address.is_within(range)).min_by_key(|(range, _)| range.size()).unwrap();
+    keys.iter().find(|(name, _)| *name == key).map(|(_, value)| value.clone()).unwrap_or_default()
+}
+
+#[test]
+fn a_list_of_senders_becomes_that_of_the_connectors() {
+    let text = "mynetworks = 10.0.0.0/24\nsmtpd_sender_restrictions = check_sender_access hash:senders, reject\n";
+    let (found, _) = postfix(text, &[("senders", "corp.example OK\nerp@partner.example OK\n<> OK\n")]).unwrap();
+    for (client, relay) in [("10.0.0.7", Relay::External), ("192.0.2.7", Relay::Internal)] {
+        assert_eq!(relay_of(&found, client), relay);
+        assert_eq!(key_of(&found, client, "senders"), serde_json::json!(["@*.corp.example", "erp@partner.example"]));
+    }
+
+    // Without its second line, the list would allow more than Postfix does.
+    let (found, _) = postfix(text, &[("senders", "corp.example OK\nceo@corp.example REJECT\n")]).unwrap();
+    assert_eq!(relay_of(&found, "10.0.0.7"), Relay::None);
+}
+
+#[test]
+fn a_sender_alone_gives_no_right_to_relay() {
+    let text = "mynetworks = 10.0.0.0/24\nsmtpd_relay_restrictions = check_sender_access hash:senders, reject\n";
+    let (found, findings) = postfix(text, &[("senders", "corp.example OK\n")]).unwrap();
+    assert_eq!(relay_of(&found, "192.0.2.7"), Relay::Internal);
+    assert!(has_lost(&findings, "right to relay"));
+}
