@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use posthouse_policy::advice::{Warning, command};
-use posthouse_policy::route::{LoginKind, SendConnector, SendTls, SmartHost};
+use posthouse_policy::route::{LoginKind, Preset, SendConnector, SendTls, SmartHost};
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{Change, Feature, StateView, Versioned};
 use posthouse_proto::v1;
@@ -122,6 +122,15 @@ fn warnings(route: &SendConnector, level: u32) -> Vec<Warning> {
     if has_password && route.tls == SendTls::Off {
         warnings
             .push(Warning::remark("a password is never sent without TLS: only logins by SCRAM-SHA-256 are possible"));
+    }
+    if route.max_recipients_per_message.is_none()
+        && let Some(preset) = route.smart_hosts.iter().find_map(|host| Preset::of_host(&host.host))
+    {
+        let Preset { name, max_recipients, .. } = preset;
+        let warning = Warning::remark(format!("the route lacks the limits of --preset {name}"))
+            .because(format!("messages with more than {max_recipients} recipients can fail at this provider"));
+        let set = command!("posthousectl route set", route.name, "--max-recipients-per-message", max_recipients);
+        warnings.push(warning.remedy("to set this limit alone", set));
     }
     let is_microsoft = |host: &SmartHost| host.host.ends_with(".office365.com");
     if has_password && route.smart_hosts.iter().any(is_microsoft) {

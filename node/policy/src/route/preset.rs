@@ -111,6 +111,17 @@ impl Preset {
         PRESETS.iter().find(|preset| preset.name == name)
     }
 
+    /// The preset for this smart host, whatever its port.
+    #[must_use]
+    pub fn of_host(host: &str) -> Option<&'static Self> {
+        let matches = |(label, pattern): (&str, &str)| matches!(pattern, "REGION" | "DOMAIN") || label == pattern;
+        PRESETS.iter().find(|preset| {
+            let pattern = preset.smart_host.split(':').next().unwrap_or_default();
+            let has_same_length = host.split('.').count() == pattern.split('.').count();
+            has_same_length && host.split('.').zip(pattern.split('.')).all(matches)
+        })
+    }
+
     /// Fills in what differs between accounts. `tenant` is the ID of a Microsoft 365 tenant or one of its domains.
     ///
     /// # Errors

@@ -204,6 +204,7 @@ fn refusals_of_the_provider_are_explained() {
     let login = format!("firewall.example --auth-user scan --auth-password-file {password}");
     for (change, warning) in [
         ("firewall.example --to 127.0.0.1:587 --tls-on-connect yes".to_owned(), "port 587 usually expects STARTTLS"),
+        ("firewall.example --to smtp.sendgrid.net:587 --dry-run".to_owned(), "lacks the limits of --preset sendgrid"),
         (format!("{login} --tls-on-connect no --tls off"), "a password is never sent without TLS"),
     ] {
         let output = ctl.run(&["route", "set"].into_iter().chain(change.split(' ')).collect::<Vec<_>>());
