@@ -2,8 +2,10 @@
 //! the name server at 127.0.0.1 of that namespace, and discards what it would deliver on the machine.
 
 use std::fs::{self, Permissions};
+use std::io::Write;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::UNIX_EPOCH;
@@ -30,12 +32,18 @@ impl Postfix {
 
     /// Starts it, as root. The files in `tables` stand for those in `/etc/postfix`.
     pub fn start(netns: &str, addr: SocketAddr, main_cf: &str, tables: &Path) -> Self {
+        Self::start_under(netns, addr, main_cf, tables, &[])
+    }
+
+    /// The same with these variables, each `NAME=VALUE`, in the environment of all its processes.
+    pub fn start_under(netns: &str, addr: SocketAddr, main_cf: &str, tables: &Path, variables: &[String]) -> Self {
+        let variables = variables.join(" ");
         let dir = tempfile::Builder::new().prefix("posthouse-postfix-").tempdir().unwrap();
         let (path, here) = (dir.path(), dir.path().to_str().unwrap());
         fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
         let own = |text: &str| text.replace("/etc/postfix/", &format!("{here}/"));
         let libraries = third_party("usr/lib/postfix").display().to_string();
-        let fixed = FIXED.replace("DIR", here).replace("LIBRARIES", &libraries);
+        let fixed = FIXED.replace("DIR", here).replace("LIBRARIES", &libraries).replace("VARIABLES", &variables);
         fs::write(path.join("main.cf"), format!("{USUAL}{}\n{fixed}", own(main_cf))).unwrap();
         let local = if tables.join("aliases").exists() { "- n n - - local" } else { "- - n - - discard" };
         let services = format!("{addr} inet n - n - - smtpd\nlocal unix {local}\n{SERVICES}");
@@ -61,9 +69,8 @@ impl Postfix {
         // As systemd sets it. With the 10 lines of a new namespace, all of Postfix blocks while its logger is not running.
         inside(Some(netns), || fs::write("/proc/sys/net/unix/max_dgram_qlen", "512")).unwrap();
         // The mount is seen by Postfix alone.
-        let script =
-            r#"mount --bind "$1/resolv.conf" /etc/resolv.conf && LD_LIBRARY_PATH=$2 exec "$2/sbin/master" -c "$1""#;
-        let args = ["--mount", "sh", "-c", script, "sh", here, &libraries].map(str::to_owned);
+        let script = r#"mount --bind "$1/resolv.conf" /etc/resolv.conf && exec env LD_LIBRARY_PATH="$2" $3 "$2/sbin/master" -c "$1""#;
+        let args = ["--mount", "sh", "-c", script, "sh", here, &libraries, &variables].map(str::to_owned);
         let postfix = Self { master: Proc::start_in(Some(netns), "postfix", path, Path::new("unshare"), &args), dir };
         until(START, "Postfix greets", || {
             let log = postfix.log();
@@ -80,11 +87,31 @@ impl Postfix {
 
     /// Waits until each message has been delivered, returned or deferred.
     pub fn wait_until_idle(&self) {
+        until(START, "Postfix has tried every message", || self.is_idle().then_some(()));
+    }
+
+    fn is_idle(&self) -> bool {
         let is_empty = |queue: &str| fs::read_dir(self.dir.path().join("queue").join(queue)).unwrap().next().is_none();
         // In the order in which a message passes them. A local alias makes a new message before the old message leaves
         // the queue.
-        let queues = ["incoming", "active", "incoming", "active"];
-        until(START, "Postfix has tried every message", || queues.into_iter().all(is_empty).then_some(()));
+        ["incoming", "active", "incoming", "active"].into_iter().all(is_empty)
+    }
+
+    /// Waits until it has tried the messages that are due at `now`, its own time. Returns whether messages are left.
+    pub fn try_due_messages(&self, now: jiff::Timestamp) -> bool {
+        let queue = self.dir.path().join("queue");
+        until(START, "Postfix has tried the deferred messages", || {
+            // As its timer does, which looks at the clock only when the queue manager wakes up.
+            UnixStream::connect(queue.join("public/qmgr")).unwrap().write_all(b"D").unwrap();
+            self.wait_until_idle();
+            // A deferred message has the time of its next attempt.
+            let times = run(
+                "find",
+                &[queue.join("deferred").to_str().unwrap(), "-ignore_readdir_race", "-type", "f", "-printf", "%Ts\n"],
+            );
+            let is_due = times.lines().any(|time| time.parse::<i64>().unwrap() <= now.as_second());
+            (!is_due && self.is_idle()).then_some(!times.trim().is_empty())
+        })
     }
 
     pub fn log(&self) -> String {
@@ -131,7 +158,7 @@ maillog_file = DIR/maillog
 maillog_file_prefixes = DIR
 daemon_directory = LIBRARIES/sbin
 shlib_directory = LIBRARIES
-import_environment = MAIL_CONFIG LD_LIBRARY_PATH=LIBRARIES
+import_environment = MAIL_CONFIG LD_LIBRARY_PATH=LIBRARIES VARIABLES
 mail_owner = daemon
 setgid_group = mail
 inet_protocols = ipv4

@@ -86,6 +86,10 @@ const PARAMETERS: &[(&str, &[&str])] = &[
     ("virtual_alias_maps", &["", "hash:/etc/postfix/virtual"]),
     ("recipient_canonical_maps", &["", "", "hash:/etc/postfix/canonical"]),
     ("transport_maps", &["", "hash:/etc/postfix/transport"]),
+    ("smtpd_sender_restrictions", &["", "", "", "check_sender_access hash:/etc/postfix/senders, reject"]),
+    ("default_destination_recipient_limit", &["", "", "20", "100"]),
+    ("default_destination_concurrency_limit", &["", "2", "5"]),
+    ("maximal_queue_lifetime", &["", "", "1d"]),
 ];
 
 /// Each line is there in two of three configurations.
@@ -102,6 +106,7 @@ const TABLES: &[(&str, &[&str])] = &[
             "root ops@corp.example",
         ],
     ),
+    ("senders", &["corp.example OK", "partner.example OK", "branch.example OK", "anna@former.example OK"]),
     ("canonical", &["jdoe@corp.example john.doe@corp.example", "@former.example @partner.example"]),
     (
         "transport",

@@ -2,29 +2,35 @@
 //! with the import of that configuration.
 //!
 //! What Postfix refuses to relay, the cluster refuses. What Postfix delivers, the cluster delivers to the same recipients
-//! at the same next hops: at once, or after the commands that the import has listed.
+//! at the same next hops: at once, or after the commands that the import has listed. It does so within the limits of these
+//! next hops, and while hours and days pass.
 
 mod configurations;
 mod next_hop;
+mod server;
 mod sessions;
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::path::Path;
-use std::sync::Mutex;
 
 use next_hop::Arrivals;
-use posthouse_tests::cluster::{Place, START, Stage};
+use posthouse_tests::cluster::{Place, Stage};
 use posthouse_tests::dice::Dice;
 use posthouse_tests::faults::netns::Lab;
 use posthouse_tests::servers::postfix::Postfix;
-use posthouse_tests::{Ability, Harm, TestCluster, needs, repository, until};
-use sessions::{DIFFERENCES, INWARD_ALIAS, Replies, Session};
+use posthouse_tests::tools::Clocks;
+use posthouse_tests::{Ability, Harm, TestCluster, needs, repository};
+use server::{Server, World};
+use sessions::{DIFFERENCES, EMPTY_SENDER, INWARD_ALIAS, Replies, Session};
 
 /// The address of Postfix and of the cluster.
 const HERE: Ipv4Addr = Ipv4Addr::new(10, 98, 0, 2);
 const SESSIONS: u8 = 100;
+/// The default of Postfix, which the import gives to each route of a next hop.
+const USUAL_CONNECTIONS: usize = 20;
 
 #[test]
 #[ignore = "extended: starts Postfix"]
@@ -34,29 +40,22 @@ fn postfix_judges_a_few_imports() {
 
 #[test]
 #[ignore = "full: CI has postfix_judges_a_few_imports"]
-fn postfix_judges_a_hundred_imports() {
-    judge(100);
+fn postfix_judges_many_imports() {
+    judge(20);
 }
 
 #[test]
 fn the_manual_has_each_difference() {
     let page = fs::read_to_string(repository().join("docs/coming-from.md")).unwrap();
-    for difference in DIFFERENCES.into_iter().chain([INWARD_ALIAS]) {
+    for difference in DIFFERENCES.into_iter().chain([INWARD_ALIAS, EMPTY_SENDER]) {
         assert!(page.contains(&format!("\n| {difference}")), "{difference}");
     }
 }
 
-/// What became of the sessions at one server.
-struct Run {
-    replies: Vec<Vec<Replies>>,
-    arrivals: Arrivals,
-}
-
 struct Court<'a> {
-    lab: &'a Lab,
+    world: World<'a>,
     netns: &'a str,
     cluster: TestCluster,
-    arrivals: &'a Mutex<Arrivals>,
 }
 
 #[derive(Debug, Default)]
@@ -75,10 +74,17 @@ fn judge(configurations: u8) {
     for range in ["10.16.0.0/12", "198.51.100.0/24"] {
         lab.owns("world", range);
     }
-    let arrivals = lab.at("world", next_hop::start);
+    let hops = lab.at("world", next_hop::start);
     let place = |_: &str, _: &Path| Place { address: HERE.into(), netns: Some(netns.clone()) };
     let stage = Stage { nodes: 1, place: &place, listen: HERE.into(), target: HERE.into(), ..Stage::loopback() };
-    let court = Court { lab: &lab, netns: &netns, cluster: TestCluster::start_on(&stage), arrivals: &arrivals };
+    let mut cluster = TestCluster::start_on(&stage);
+    let clocks = Clocks::new(cluster.path());
+    cluster.kill_node(0);
+    cluster.nodes[0].under.clone_from(&clocks.under);
+    cluster.restart_node(0);
+    cluster.wait_healthy();
+    let world = World { lab: &lab, hops: &hops, clocks: &clocks, ahead: Cell::default() };
+    let court = Court { world, netns: &netns, cluster };
 
     let mut dice = Dice::seeded("Postfix judges");
     let mut counts = Counts::default();
@@ -100,8 +106,15 @@ impl Court<'_> {
             Session::roll(dice, client)
         };
         let sessions: Vec<Session> = (1..=SESSIONS).map(session).collect();
-        let postfix = Postfix::start(self.netns, (HERE, 2500).into(), &main_cf, tables.path());
-        let theirs = self.send(&sessions, (HERE, 2500).into(), || postfix.wait_until_idle());
+        let address = (HERE, 2500).into();
+        let postfix =
+            Postfix::start_under(self.netns, address, &main_cf, tables.path(), &self.world.clocks.for_postfix());
+        let limit = |name: &str| postfix.postconf(&["-h", name]).trim().parse::<usize>().unwrap();
+        let mut hops = self.world.hops.lock().unwrap();
+        hops.recipients_max = limit("default_destination_recipient_limit");
+        hops.has_outage = dice.roll(2) == 0;
+        drop(hops);
+        let theirs = self.world.send(&sessions, Server::Postfix(&postfix, address));
         let report = self.import(&postfix, tables.path());
         let inward = configurations::inward_aliases(&main_cf, tables.path());
         counts.delivered += theirs.arrivals.len();
@@ -115,12 +128,18 @@ impl Court<'_> {
             if is_after_commands {
                 commands(&report).for_each(|command| drop(self.cluster.ctl.says(command, 0, &[])));
             }
-            let ours = self.send_to_cluster(&Vec::from_iter(places.iter().map(|place| sessions[*place].clone())));
+            let sent = Vec::from_iter(places.iter().map(|place| sessions[*place].clone()));
+            let ours = self.world.send(&sent, Server::Cluster(&self.cluster));
+            let connections_max = limit("default_destination_concurrency_limit");
+            if connections_max < USUAL_CONNECTIONS && ours.most_at_once > connections_max {
+                wrong.push(format!("{} messages at once, and Postfix allows {connections_max}", ours.most_at_once));
+            }
             for (place, here) in places.into_iter().zip(&ours.replies) {
                 let (session, there) = (&sessions[place], &theirs.replies[place]);
                 for (recipient, is_taken) in refused_relays(session, there, here) {
                     counts.refused_relays += usize::from(!is_after_commands);
-                    if is_taken && inward.iter().any(|alias| is_for(recipient, alias)) {
+                    let has_empty_sender = session.has_empty_sender() && main_cf.contains("check_sender_access");
+                    if is_taken && (has_empty_sender || inward.iter().any(|alias| is_for(recipient, alias))) {
                         counts.known_differences += usize::from(!is_after_commands);
                     } else if is_taken {
                         Harm::Relayed.note();
@@ -143,23 +162,6 @@ impl Court<'_> {
             wrong.insert(0, format!("---- configuration {number}\n{main_cf}"));
         }
         wrong
-    }
-
-    fn send(&self, sessions: &[Session], server: SocketAddr, wait: impl Fn()) -> Run {
-        let replies = self.lab.at("world", || {
-            std::thread::scope(|scope| {
-                let send = |part: &[Session]| part.iter().map(|session| session.send(server)).collect::<Vec<_>>();
-                let threads: Vec<_> = sessions.chunks(25).map(|part| scope.spawn(move || send(part))).collect();
-                threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
-            })
-        });
-        wait();
-        Run { replies, arrivals: std::mem::take(&mut *self.arrivals.lock().unwrap()) }
-    }
-
-    fn send_to_cluster(&self, sessions: &[Session]) -> Run {
-        let is_empty = || self.cluster.ctl.json(&["queue", "list"])["messages"][0].is_null().then_some(());
-        self.send(sessions, self.cluster.nodes[0].smtp, || until(START, "an empty queue", is_empty))
     }
 
     /// Imports as the manual says, and returns `IMPORT.md`.

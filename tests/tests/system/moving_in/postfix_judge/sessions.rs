@@ -1,4 +1,4 @@
-//! Random sessions of sloppy devices. Like many devices, they go on after a refusal, and never try again.
+//! Random sessions of sloppy devices. Some go on after a refused recipient and some give up, and none tries again.
 
 use std::io::Result;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr};
@@ -10,6 +10,10 @@ use posthouse_tests::dice::Dice;
 pub(super) const DIFFERENCES: [&str; 6] = [ROUTE, NO_NAME, LONG_NAME, NUL, EARLY_DATA, LF_END];
 /// The row of the only recipients that Postfix refuses and Posthouse accepts.
 pub(super) const INWARD_ALIAS: &str = "to an alias in a domain that is not accepted";
+/// The row of the only sender that Postfix refuses and Posthouse accepts.
+pub(super) const EMPTY_SENDER: &str = "with the empty sender";
+/// Messages of a slow session. The clock moves between them.
+pub(super) const SLOW_MESSAGES: usize = 4;
 const ROUTE: &str = "a recipient that hides a route";
 const NO_NAME: &str = "an address without a name";
 const LONG_NAME: &str = "a name of more than 315 bytes";
@@ -29,6 +33,10 @@ pub(super) struct Session {
     /// Connections that are open at once, and messages on each.
     connections: usize,
     messages: usize,
+    /// It keeps its connection open, and pauses between its messages.
+    pub(super) is_slow: bool,
+    /// It sends no message after a refused recipient, as most libraries do.
+    gives_up: bool,
     /// It does something that Posthouse refuses on purpose.
     pub(super) difference: Option<&'static str>,
 }
@@ -154,12 +162,15 @@ impl Session {
             body: sometimes(dice, 4, BODIES, Body::Plain),
             connections: 1,
             messages: 1,
+            is_slow: false,
+            gives_up: dice.roll(3) == 0,
             difference: sometimes(dice, 16, &DIFFERENCES.map(Some), None),
         };
         match dice.roll(60) {
             0 => session.connections = 30,
             1 => session.messages = 25,
             2 => session.recipients = (0..250).map(|number| format!("<r{number}@corp.example>")).collect(),
+            3..=6 => (session.messages, session.is_slow) = (SLOW_MESSAGES, true),
             _ => {}
         }
         let odd = match session.difference {
@@ -177,31 +188,44 @@ impl Session {
         self.connections * self.messages > 1
     }
 
+    pub(super) fn has_empty_sender(&self) -> bool {
+        self.mail.starts_with("<>")
+    }
+
     pub(super) fn subject(&self, number: usize) -> String {
         format!("{} {number}", self.client)
     }
 
     /// Sends the messages. They end with the first connection that breaks.
     pub(super) fn send(&self, server: SocketAddr) -> Vec<Replies> {
-        let open = |_| {
-            let mut dialog = Dialog::connect(self.client.into(), server).unwrap();
-            dialog.reply().is_ok_and(|greeting| greeting.starts_with("220")).then_some(dialog)
-        };
-        let dialogs: Vec<Option<Dialog>> = (0..self.connections).map(open).collect();
+        let dialogs: Vec<Option<Dialog>> = (0..self.connections).map(|_| self.open(server)).collect();
         let mut all = Vec::new();
         for mut dialog in dialogs {
-            if let Some(dialog) = dialog.as_mut().filter(|_| !self.greeting.is_empty()) {
-                _ = self.say(dialog, self.greeting);
-            }
             for _ in 0..self.messages {
-                let mut replies = Replies::default();
-                if let Some(dialog) = &mut dialog {
-                    _ = self.transact(dialog, all.len(), &mut replies);
-                }
-                all.push(replies);
+                all.push(self.send_message(&mut dialog, all.len()));
             }
         }
         all
+    }
+
+    /// Connects and greets. `None` if the server refuses the connection.
+    pub(super) fn open(&self, server: SocketAddr) -> Option<Dialog> {
+        let mut dialog = Dialog::connect(self.client.into(), server).unwrap();
+        if !dialog.reply().is_ok_and(|greeting| greeting.starts_with("220")) {
+            return None;
+        }
+        if !self.greeting.is_empty() {
+            _ = self.say(&mut dialog, self.greeting);
+        }
+        Some(dialog)
+    }
+
+    pub(super) fn send_message(&self, dialog: &mut Option<Dialog>, number: usize) -> Replies {
+        let mut replies = Replies::default();
+        if let Some(dialog) = dialog {
+            _ = self.transact(dialog, number, &mut replies);
+        }
+        replies
     }
 
     fn say(&self, dialog: &mut Dialog, line: &str) -> Result<String> {
@@ -215,7 +239,12 @@ impl Session {
             return Ok(());
         }
         for recipient in &self.recipients {
-            replies.recipients.push(self.say(dialog, &format!("RCPT TO:{recipient}"))?);
+            let reply = self.say(dialog, &format!("RCPT TO:{recipient}"))?;
+            let is_refused = !reply.starts_with('2');
+            replies.recipients.push(reply);
+            if is_refused && self.gives_up {
+                return self.say(dialog, "RSET").map(drop);
+            }
         }
 
         let message = self.message(number);
