@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use posthouse_core::config::is_name;
 use posthouse_core::pki::{
-    CheckedCertificate, KeyType, PkiError, SUBMISSION_CERTIFICATE_NAME, check_certificate, is_issued_by, server_names,
+    self, CheckedCertificate, KeyType, PkiError, SUBMISSION_CERTIFICATE_NAME, check_certificate, is_issued_by,
+    server_names,
 };
 use posthouse_core::tls::{certified_key, client_authorities, issue_certificate};
 use posthouse_policy::advice::Warning;
@@ -57,6 +58,11 @@ pub(crate) async fn import(
     })?;
     let view = actor.view(context);
     check_revision(&view.state, &name, options.as_ref())?;
+    if !pki::can_serve(&chain_pem) && would_be_served(&view.state, &name, &checked) {
+        let cause = "its extended key usage lacks serverAuth, so devices that check it would fail";
+        let fix = "order a server certificate; one that only a route presents needs another name and other host names";
+        return Err(invalid("PH-TLS-003", format!("certificate \"{name}\" cannot serve"), cause, fix));
+    }
     if actor.right < Right::Administer {
         must_not_displace(&view.state, &name, &checked)?;
     }
@@ -92,6 +98,13 @@ pub(crate) async fn import(
         .chain(import_warnings(&actor.view(context).state, &certificate))
         .collect();
     write(context, actor, options, Change::PutCertificate { certificate }, warnings).await
+}
+
+/// Whether devices would get the `new` certificate with this name in place of one that works.
+fn would_be_served(state: &ClusterState, name: &str, new: &CheckedCertificate) -> bool {
+    let all = state.certificates.values().map(|found| &found.value);
+    let mut rivals = all.filter(|old| old.name == name || old.names.iter().any(|host| new.names.contains(host)));
+    name == "default" || rivals.any(|old| pki::can_serve(&old.chain_pem))
 }
 
 /// Certificates are chosen by name or subject, so a token for one certificate could take the clients of another. It may keep

@@ -123,6 +123,14 @@ pub fn check_certificate(chain_pem: &str, key_pem: &str, now_ms: i64) -> Result<
     Ok(CheckedCertificate { key_der: key.secret_der().to_vec(), subject, issuer, names, not_after_ms, warnings })
 }
 
+/// Whether clients accept the first certificate of a chain from a server (RFC 5280 §4.2.1.12).
+#[must_use]
+pub fn can_serve(chain_pem: &str) -> bool {
+    let Ok(der) = CertificateDer::from_pem_slice(chain_pem.as_bytes()) else { return false };
+    let Ok((_, leaf)) = X509Certificate::from_der(&der) else { return false };
+    leaf.extended_key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.server_auth || usage.value.any))
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

@@ -15,7 +15,7 @@ pub use authority::{
     is_issued_by, is_renewal_due,
 };
 pub use identity::{Identity, IdentityError, IdentityRole, Redacted, chain_public_key};
-pub use import::{CheckedCertificate, ImportError, check_certificate};
+pub use import::{CheckedCertificate, ImportError, can_serve, check_certificate};
 pub use peer::{
     PeerIdentity, PeerInfo, certificate_cluster_id, certificate_expires_at_ms, certificate_identity,
     certificate_starts_at_ms, public_key_sha256,
