@@ -36,7 +36,7 @@ fn missing(domain: &str) -> Status {
 fn pair(dkim: &DkimDomain, algorithm: DkimAlgorithm) -> (Option<&DkimKey>, Option<&DkimKey>) {
     let keys = || dkim.keys.iter().filter(|key| key.algorithm == algorithm);
     let signing = keys().find(|key| key.signs);
-    let newest = keys().next_back().filter(|key| !key.signs && signing.is_some());
+    let newest = keys().next_back().filter(|key| !key.signs);
     (signing, newest)
 }
 
@@ -131,7 +131,7 @@ pub(crate) async fn finish_rotation(
     merged_write!(context, actor, options, |view| {
         let found = view.state.dkim.get(&domain).ok_or_else(|| missing(&domain))?;
         let mut dkim = found.value.clone();
-        let (Some(old), Some(new)) = pair(&found.value, kind) else {
+        let (old, Some(new)) = pair(&found.value, kind) else {
             let cause = format!("no {} key of {domain} waits", kind.as_str());
             return Err(reject("PH-DKIM-004", "there is no rotation to finish", cause));
         };
@@ -145,11 +145,13 @@ pub(crate) async fn finish_rotation(
         for key in &mut dkim.keys {
             key.signs = if key.algorithm == kind { key.selector == new.selector } else { key.signs };
         }
-        let text =
-            format!("the DNS record of {} must stay until the last message signed with it has arrived", old.selector);
-        let delete = command!("posthousectl dkim delete", domain, "--selector", old.selector);
-        let advice = Warning::remark(text).remedy("delete the key in two weeks", delete);
-        (Change::PutDkim { dkim }, Some(found.revision), vec![advice])
+        let advice = old.map(|DkimKey { selector, .. }| {
+            let text =
+                format!("the DNS record of {selector} must stay until the last message signed with it has arrived");
+            let delete = command!("posthousectl dkim delete", domain, "--selector", selector);
+            Warning::remark(text).remedy("delete the key in two weeks", delete)
+        });
+        (Change::PutDkim { dkim }, Some(found.revision), Vec::from_iter(advice))
     })
 }
 
