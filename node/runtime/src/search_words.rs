@@ -154,8 +154,11 @@ fn split(text: &str) -> Vec<(&str, bool)> {
             (phrase.trim(), true, after)
         } else {
             let (word, after) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-            // Address books write `Berg, Anna`.
-            (word.trim_end_matches(','), false, after)
+            // Outlook copies `Berg, Anna <anna@corp.example>; `, and links begin with `mailto:`.
+            let word = word.trim_end_matches([',', ';']);
+            let address =
+                word.strip_prefix('<').and_then(|rest| rest.strip_suffix('>')).filter(|in_it| in_it.contains('@'));
+            (address.unwrap_or(word).trim_start_matches("mailto:"), false, after)
         };
         if !word.is_empty() {
             words.push((word, is_quoted));
@@ -184,6 +187,8 @@ mod tests {
             (" Berg,  ANNA ", true),
             ("invoice\u{a0}anna", true),
             ("anna 4711", true),
+            ("Anna Berg <anna.berg@corp.example>; invoice", true),
+            ("mailto:anna.berg@corp.example;", true),
             ("471", true),
             ("anna order", false),
             ("exampleinvoice", false),

@@ -72,8 +72,8 @@ impl RefusalFilter {
         let names = |wanted: Option<&AddressFilter>, found: &str| {
             wanted.is_none_or(|wanted| !found.is_empty() && wanted.means(found))
         };
-        let Refusal { sender, recipient, helo, user, connector, source, .. } = refusal;
-        let has_words = || self.words.are_in([sender, recipient, helo, user, connector, &source.to_string()]);
+        let Refusal { sender, recipient, helo, user, connector, source, reply, .. } = refusal;
+        let has_words = || self.words.are_in([sender, recipient, helo, user, connector, reply, &source.to_string()]);
         self.client.is_none_or(|(first, last)| (first..=last).contains(&refusal.source))
             && is(&self.session_id, &refusal.session_id)
             && is(&self.user, &refusal.user)
