@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use posthouse_policy::state::{Change, ClusterState, ObjectKey, StateView, object_named};
+use posthouse_policy::state::{
+    AuditEvent, AuditRecord, Change, ClusterState, ObjectKey, ObjectKind, StateView, object_named,
+};
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::rfc3339;
@@ -20,6 +22,22 @@ use crate::write::write;
 const RECORDS_DEFAULT: usize = 100;
 /// Objects listed with one record.
 const OBJECTS_SHOWN: usize = 20;
+
+/// Whether a record is about an `object` whose past the history does not keep, such as `credential/erp` or `user/anna`.
+fn is_about(record: &AuditRecord, object: &str) -> bool {
+    let Some((word, wanted)) = object.split_once('/') else { return false };
+    let (kind, name) = match record.event() {
+        Some(AuditEvent::Object { kind, name, .. }) => (kind, name),
+        Some(
+            AuditEvent::Invited { user: name }
+            | AuditEvent::SetPassword { user: name }
+            | AuditEvent::ChangedUser { name, .. },
+        ) => (ObjectKind::Administrator, name),
+        _ => return false,
+    };
+    let is_of_kind = word == kind.word() || word == "user" && kind == ObjectKind::Administrator;
+    is_of_kind && !kind.has_history() && name.eq_ignore_ascii_case(wanted)
+}
 
 /// The newest audit records, or those of one object.
 pub(crate) fn list(state: &ClusterState, request: &v1::ListAuditRequest) -> v1::ListAuditReply {
@@ -46,7 +64,7 @@ pub(crate) fn list(state: &ClusterState, request: &v1::ListAuditRequest) -> v1::
     let records = records.filter(|record| period.contains(&record.at_ms) && record.who.to_lowercase().contains(&who));
     let mut records = records.filter(|record| {
         !(request.without_nodes && (record.who.starts_with("node:") || record.is_part_of_drain()))
-            && (object.is_empty() || touches(record.revision))
+            && (object.is_empty() || touches(record.revision) || is_about(record, object))
     });
     let (records, is_cut) = (records.by_ref().take(limit).collect::<Vec<_>>(), records.next().is_some());
     let mut settings = changed_settings(state, records.last().map_or(u64::MAX, |oldest| oldest.revision));
