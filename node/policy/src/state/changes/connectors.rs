@@ -583,6 +583,10 @@ pub(in crate::state) fn delete_connector(
         done.warnings
             .push(Warning::remark(format!("credential \"{}\" was limited to this connector", credential.value.user)));
     }
+    for route in state.routes.values().filter(|found| found.value.connectors.iter().any(|own| own == name)) {
+        let route = &route.value.name;
+        done.warnings.push(Warning::remark(format!("route \"{route}\" is for mail of this connector, and stays")));
+    }
     let gained = gains(&before, state, &BTreeSet::from([name]), command.at_ms);
     done.gains = pass_gains(state, command, gained, &mut done.warnings)?;
     Ok(done)
