@@ -73,6 +73,13 @@ pub fn refusals_like(filter: &LetterFilter) -> Option<ListRefusalsRequest> {
     })
 }
 
+/// Says that a change may be too late for messages that a next hop is getting.
+#[must_use]
+pub fn under_way(reply: &posthouse_proto::v1::QueueChangeReply) -> Option<String> {
+    let number = reply.under_way;
+    (number > 0).then(|| format!("it may be too late for {} whose delivery is under way", messages(number)))
+}
+
 /// Each rule that holds messages, with words that say so.
 pub fn rule_holds(holds: &[RuleHold]) -> impl Iterator<Item = (&QueueRule, String)> {
     holds.iter().filter_map(|hold| {

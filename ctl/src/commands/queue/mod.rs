@@ -443,6 +443,7 @@ async fn in_pages(
         let reply = ask(client, &request, verb).await?;
         sum.changed += reply.changed;
         sum.left += reply.left;
+        sum.under_way += reply.under_way;
         sum.add_spared(reply.spared, reply.spared_addresses);
         sum.staying += reply.staying;
         sum.recipients += reply.recipients;
@@ -514,6 +515,9 @@ fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Resu
         if matches!(verb, Verb::Delete | Verb::Bounce | Verb::Redirect) {
             spared::add_fields(&mut object, reply);
         }
+        if matches!(verb, Verb::Delete | Verb::Bounce | Verb::Hold) {
+            object["under_way"] = json!(reply.under_way);
+        }
         if verb == Verb::Retry {
             (object["awaiting_quorum"], object["mail_risks"]) = (json!(awaiting_quorum), json!(mail_risks));
         }
@@ -534,6 +538,9 @@ fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Resu
             };
             let done = if verb == Verb::Bounce { "reported as failed" } else { done };
             output::text(&format!("{recipients} {would}{done}; {stay}{unchanged}\n"))?;
+        }
+        if let Some(words) = posthouse_client::messages::under_way(reply) {
+            output::text(&format!("{words}\n"))?;
         }
         if *awaiting_quorum > 0 {
             output::text(&format!("{} {would}tried when the quorum is back\n", messages(*awaiting_quorum)))?;

@@ -376,6 +376,9 @@ async fn change_here(
             let holds = super::queue_rules::holds(&context.view(), context.queue.held_by_rules(&ids));
             add_holds(&mut reply.held_by_rules, holds);
         }
+        if matches!(order.verb, Verb::Delete | Verb::Bounce | Verb::Hold) {
+            reply.under_way += context.queue.count_under_way(&ids);
+        }
         let changing = do_here(context.queue.clone(), Arc::clone(&order), ids);
         let stopping = || Status::unavailable("this node is stopping");
         changed.extend(context.queue.run_to_completion(changing).await.ok_or_else(stopping)?.map_err(failed)?);
@@ -419,6 +422,7 @@ async fn change_elsewhere(
     for other in came {
         reply.changed += other.changed;
         reply.left += other.left;
+        reply.under_way += other.under_way;
         reply.add_spared(other.spared, other.spared_addresses);
         reply.staying += other.staying;
         reply.recipients += other.recipients;

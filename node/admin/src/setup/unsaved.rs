@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use posthouse_core::queue::TestDepth;
 use posthouse_policy::route::{AddressSpace, OAuthGrant, SendConnector};
 use posthouse_policy::state::{ClusterState, Objects, SecretName};
@@ -111,14 +111,26 @@ async fn test_route(
     }
     audit.note("servers", &route::destination(&new));
     audit.note(SETTINGS, &evidence::of_route(context, &new));
-    let tested =
-        route_test::try_route(context, apart(context, &new)?.into(), domain.clone(), depth, ROUTE_TIMEOUT).await?;
-    let result = route_test::result(context, &new, &domain, &tested);
-    let to_allow = route_test::nodes_to_allow(&context.view().state, &new, std::slice::from_ref(&result));
+    let unsaved = apart(context, &new)?;
+    let test = async |route: SendConnector| {
+        let route = Arc::new(route);
+        let tested = route_test::try_route(context, Arc::clone(&route), domain.clone(), depth.clone(), ROUTE_TIMEOUT);
+        Ok::<_, Status>(route_test::result(context, &route, &domain, &tested.await?))
+    };
+    let results = try_join_all(for_each_host(unsaved).into_iter().map(&test)).await?;
+    let to_allow = route_test::nodes_to_allow(&context.view().state, &new, &results);
     warnings.extend(to_allow.as_ref().map(ToString::to_string));
-    let refused_name = route_test::refused_names(std::slice::from_ref(&result));
+    let refused_name = route_test::refused_names(&results);
     warnings.extend(refused_name.map(|one| format!("{one}: add --fqdn NAME, with a full host name in your domain")));
-    Ok(v1::TestReply { results: vec![result], warnings, ..Default::default() })
+    Ok(v1::TestReply { results, warnings, ..Default::default() })
+}
+
+/// A route for each smart host. Deliveries pass over a host that fails, and a test must not.
+fn for_each_host(route: SendConnector) -> Vec<SendConnector> {
+    if route.smart_hosts.len() <= 1 {
+        return vec![route];
+    }
+    route.smart_hosts.iter().map(|host| SendConnector { smart_hosts: vec![host.clone()], ..route.clone() }).collect()
 }
 
 fn domain_to_try(route: &SendConnector, named: &str) -> Result<Domain, Status> {

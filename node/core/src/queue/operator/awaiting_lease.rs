@@ -32,6 +32,13 @@ impl QueueHandle {
         copy.is_some_and(|copy| !(self.shared().deps.has_lease)(copy))
     }
 
+    /// How many of these messages a next hop is getting right now.
+    #[must_use]
+    pub fn count_under_way(&self, ids: &[MessageId]) -> u64 {
+        let index = self.index();
+        ids.iter().filter(|id| index.is_active(**id)).count() as u64
+    }
+
     /// Why a message is not tried, if the reason is not in its record.
     pub(super) fn obstacle(&self, id: MessageId, awaits_lease: bool) -> Option<Obstacle> {
         if awaits_lease {
