@@ -104,8 +104,10 @@ async function everyPage(browser, opened) {
     ctl("alias", "add", "root", "--to", "ops@corp.example");
     ctl("dkim", "add", "corp.example");
     for (const [change, fields] of [["alert", { name: "chat", url_secret: "https://127.0.0.1:1/hook" }], ["token", { name: "monitoring", role: "viewer" }]]) {
-      const sent = { form: { step: "apply", ...fields }, headers: { "Sec-Fetch-Site": "same-origin" } };
-      assert.ok((await page.request.post(`/change/new-${change}`, sent)).ok());
+      const send = (form) => page.request.post(`/change/new-${change}`, { form, headers: { "Sec-Fetch-Site": "same-origin" } });
+      const review = await (await send({ step: "review", ...fields })).text();
+      const [, reviewed] = review.match(/name="reviewed" value="([^"]*)"/);
+      assert.ok((await send({ step: "apply", reviewed, ...fields })).ok());
     }
   }
   const stranger = await withAxe(await tab(browser));

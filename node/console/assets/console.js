@@ -52,23 +52,50 @@ function proposeZone() {
 }
 
 /**
+ * Whether a refresh would disturb the reader, who types, has selected text or has opened a command.
+ * @param {Element} region
+ */
+function isInUse(region) {
+  const selection = getSelection();
+  const isSelected = selection !== null && !selection.isCollapsed && selection.containsNode(region, true);
+  return isSelected || region.querySelector("input:focus, select:focus, textarea:focus, .shell[open]") !== null;
+}
+
+/**
+ * Gives a region its new content. The focus stays at its place.
+ * @param {Element} region
+ * @param {Element} fresh
+ */
+function replaceContent(region, fresh) {
+  const controls = () => Array.from(region.querySelectorAll("a, button, summary, [tabindex]"));
+  const place = controls().findIndex((control) => control === document.activeElement);
+  const label = controls()[place]?.textContent;
+  region.replaceChildren(...fresh.childNodes);
+  showControls();
+  const focused = controls()[place];
+  // Enter must not press another button than the reader has chosen.
+  if (focused instanceof HTMLElement && (focused.textContent === label || focused.matches("[tabindex]"))) {
+    focused.focus({ preventScroll: true });
+  }
+}
+
+/**
  * Replaces each live region that has changed, unless the reader works in it.
  * @param {string} source the address of a page with the same regions
+ * @returns {Promise<boolean>} whether all regions are current
  */
 async function refresh(source) {
   const answer = await fetch(source, { signal: AbortSignal.timeout(2 * REFRESH_MS) });
   if (!answer.ok || answer.redirected) throw new Error(`no page: ${answer.status}`);
   const page = new DOMParser().parseFromString(await answer.text(), "text/html");
+  let isCurrent = true;
   for (const region of document.querySelectorAll("[data-live]")) {
     const fresh = page.getElementById(region.id);
-    const selection = getSelection();
-    const isSelected = selection !== null && !selection.isCollapsed && selection.containsNode(region, true);
-    const isInUse = region.contains(document.activeElement) || region.querySelector(".shell[open]") !== null;
-    if (fresh && !isInUse && !isSelected && fresh.innerHTML !== region.innerHTML) {
-      region.replaceChildren(...fresh.childNodes);
-    }
+    if (!fresh || fresh.innerHTML === region.innerHTML) continue;
+    if (!isInUse(region)) replaceContent(region, fresh);
+    else if (fresh.textContent !== region.textContent) isCurrent = false;
   }
-  showControls();
+  return isCurrent;
 }
 
 /** Refreshes while the tab is visible and the reader has not paused it. A page that is out of date says so. */
@@ -84,8 +111,9 @@ function keepFresh() {
   });
   const next = async () => {
     if (!isPaused && !document.hidden) {
-      const isFresh = await refresh(source).then(() => true, () => false);
-      document.getElementById("stale")?.toggleAttribute("hidden", isFresh);
+      const isCurrent = await refresh(source).catch(() => null);
+      document.getElementById("stale")?.toggleAttribute("hidden", isCurrent !== null);
+      document.getElementById("held-back")?.toggleAttribute("hidden", isCurrent !== false);
     }
     setTimeout(next, REFRESH_MS);
   };

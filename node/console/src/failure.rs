@@ -46,6 +46,11 @@ impl Failure {
         self.problem.code == "PH-AUTH-012"
     }
 
+    /// Whether the object has another revision than the change was made for.
+    pub(crate) fn is_about_revision(&self) -> bool {
+        self.problem.code == "PH-REV-001"
+    }
+
     pub(crate) fn of(problem: Box<Problem>) -> Self {
         let status = match Exit::of_failure(problem.exit_code) {
             _ if problem.code == code::TOO_MANY_SIGN_INS => StatusCode::TOO_MANY_REQUESTS,

@@ -18,7 +18,7 @@ use crate::routes::{self, Route};
 use crate::shared::Console;
 use crate::ui::{assets, frame};
 use crate::visit::{self, Answer, Handler, Visit};
-use crate::{api, sign_in, trail};
+use crate::{api, sign_in, submissions, trail};
 
 /// Largest form of a person who is signed in: a pasted list of ranges.
 const FORM_BYTES_MAX: usize = 1 << 20;
@@ -131,11 +131,12 @@ async fn page(
         path,
         params,
         is_post,
+        is_edit: false,
         addresses: &routes::ADDRESSES,
     };
     if route.role.is_none() {
         // Strangers take none of the turns.
-        return Ok(respond(in_time(handler(&visit)).await?, frame::alone));
+        return Ok(respond(in_time(submissions::answer(&visit, handler)).await?, frame::alone));
     }
     time_zone::set(jiff::tz::TimeZone::get(&visit.visitor.time_zone).unwrap_or(jiff::tz::TimeZone::UTC));
     let (answer, devices) = in_turn(console, async {
@@ -143,7 +144,7 @@ async fn page(
         let devices = async {
             if let Some(kept) = shared.for_badge().await { Some(kept) } else { visit.refused_devices().await.ok() }
         };
-        let (answer, devices, _) = tokio::join!(handler(&visit), devices, visit.progress());
+        let (answer, devices, _) = tokio::join!(submissions::answer(&visit, handler), devices, visit.progress());
         // The page may have got newer figures.
         Ok((answer, shared.for_badge().await.or(devices)))
     })

@@ -8,21 +8,52 @@ use http::StatusCode;
 
 use crate::failure::Failure;
 
-/// Fields beyond this number are ignored. The largest form has about 150.
+/// Fields beyond this number are ignored. The largest form has about 300.
 const FIELDS_MAX: usize = 500;
 /// Size of all files of one form.
 pub(crate) const FILE_BYTES_MAX: usize = 16 << 20;
 /// The hidden field in which a review passes a file on. No node keeps the file, because any node may get the next step.
 pub(crate) const CARRIED: &str = "carried";
 
-#[derive(Clone, Default)]
+/// Begins the name of the hidden field that has what a control sends if nobody touches it.
+pub(crate) const AT_FIRST: &str = "was.";
+
+/// A field with a password or a key. [`Params`] keeps these apart, so they reach no address.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum SecretField {
+    Password,
+    PasswordAgain,
+    OfRoute,
+    OfMailbox,
+    OfHighVolumeEmail,
+    AlertUrl,
+}
+
+impl SecretField {
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Password, Self::PasswordAgain, Self::OfRoute, Self::OfMailbox, Self::OfHighVolumeEmail, Self::AlertUrl];
+
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Password => "password",
+            Self::PasswordAgain => "again",
+            Self::OfRoute => "secret",
+            Self::OfMailbox => "mailbox.secret",
+            Self::OfHighVolumeEmail => "hve.secret",
+            Self::AlertUrl => "url_secret",
+        }
+    }
+}
+
+#[derive(Clone, Default, Hash)]
 pub(crate) struct Params {
     fields: Vec<(String, String)>,
+    secrets: Vec<(SecretField, String)>,
     files: Vec<Upload>,
 }
 
 /// An uploaded file. It exists only in memory.
-#[derive(Clone)]
+#[derive(Clone, Hash)]
 pub(crate) struct Upload {
     /// As the browser sent it.
     pub(crate) name: String,
@@ -43,9 +74,46 @@ impl Upload {
 
 impl Params {
     pub(crate) fn parse(encoded: &[u8]) -> Self {
-        let fields = form_urlencoded::parse(encoded).take(FIELDS_MAX);
-        let fields = fields.map(|(name, value)| (name.into_owned(), value.replace("\r\n", "\n"))).collect();
-        Self { fields, files: Vec::new() }
+        let mut params = Self::default();
+        for (name, value) in form_urlencoded::parse(encoded).take(FIELDS_MAX) {
+            params.add(name.into_owned(), &value);
+        }
+        params
+    }
+
+    fn add(&mut self, name: String, value: &str) {
+        let value = value.replace("\r\n", "\n");
+        match SecretField::ALL.into_iter().find(|secret| secret.name() == name) {
+            Some(secret) => self.secrets.push((secret, value)),
+            None => self.fields.push((name, value)),
+        }
+    }
+
+    /// Adds those of `earlier` fields that were not sent again.
+    pub(crate) fn complete(&mut self, earlier: &[(String, String)]) {
+        let missing = earlier.iter().take(FIELDS_MAX).filter(|(name, _)| self.exact(name).is_none());
+        for (name, value) in missing.cloned().collect::<Vec<_>>() {
+            self.add(name, &value);
+        }
+    }
+
+    /// The names of the controls that were sent as they were at first.
+    pub(crate) fn untouched(&self) -> Vec<String> {
+        let sent = |name: &str| {
+            let values = self.iter().filter(|(own, _)| *own == name).map(|(_, value)| value);
+            values.collect::<Vec<_>>().join("\n")
+        };
+        let controls = self.iter().filter_map(|(name, first)| Some((name.strip_prefix(AT_FIRST)?, first)));
+        controls.filter(|(name, first)| sent(name) == *first).map(|(name, _)| name.to_owned()).collect()
+    }
+
+    pub(crate) fn remove(&mut self, is_removed: impl Fn(&str) -> bool) {
+        self.fields.retain(|(name, _)| !is_removed(name));
+    }
+
+    /// A secret as it was sent. Only [`crate::visit::Visit::typed_secret`] knows whether it came in an address.
+    pub(crate) fn secret(&self, field: SecretField) -> Option<&str> {
+        self.secrets.iter().find(|(own, _)| *own == field).map(|(_, value)| value.as_str())
     }
 
     /// Reads `multipart/form-data`.
@@ -65,7 +133,7 @@ impl Params {
                     let file = Upload::from_carried(&String::from_utf8_lossy(&bytes));
                     params.files.push(file.ok_or_else(|| broken(&"choose the files again"))?);
                 }
-                None => params.fields.push((field, String::from_utf8_lossy(&bytes).replace("\r\n", "\n"))),
+                None => params.add(field, &String::from_utf8_lossy(&bytes)),
             }
             if params.files.iter().map(|file| file.bytes.len()).sum::<usize>() > FILE_BYTES_MAX {
                 break;

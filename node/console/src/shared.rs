@@ -4,11 +4,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use posthouse_proto::v1;
+use posthouse_runtime::shutdown::Scope;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
 use crate::caller::{RoleOf, Transport};
 use crate::failure::Failure;
+use crate::kept_answers::KeptAnswers;
 
 /// Requests that are worked on at once. Others wait, so that pages leave the processors to mail.
 const REQUESTS_MAX: usize = 16;
@@ -30,12 +32,14 @@ pub struct Console {
     pub(crate) transport: Transport,
     pub(crate) role_of: RoleOf,
     pub(crate) shared: Arc<Shared>,
+    /// For work that outlasts its request.
+    pub(crate) scope: Scope,
 }
 
 impl Console {
     #[must_use]
-    pub fn new(transport: Transport, role_of: RoleOf) -> Self {
-        Self { transport, role_of, shared: Arc::default() }
+    pub fn new(transport: Transport, role_of: RoleOf, scope: Scope) -> Self {
+        Self { transport, role_of, shared: Arc::default(), scope }
     }
 }
 
@@ -50,6 +54,7 @@ pub(crate) struct Shared {
     pub(crate) held: SharedResult<v1::QueueShapeReply>,
     pub(crate) refused_devices: SharedResult<v1::ListDevicesReply>,
     pub(crate) setup: crate::progress::KeptProgress,
+    pub(crate) kept_answers: KeptAnswers,
 }
 
 impl Default for Shared {
@@ -65,6 +70,7 @@ impl Default for Shared {
             held: SharedResult::default(),
             refused_devices: SharedResult::default(),
             setup: Default::default(),
+            kept_answers: KeptAnswers::default(),
         }
     }
 }

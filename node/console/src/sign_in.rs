@@ -7,7 +7,7 @@ use posthouse_proto::v1::{self, visitors_client::VisitorsClient};
 
 use crate::caller::Transport;
 use crate::failure::Failure;
-use crate::params::{Params, url};
+use crate::params::{Params, SecretField, url};
 use crate::ui::parts::{answer, problem};
 use crate::visit::{Answer, Page, Visit};
 
@@ -87,6 +87,7 @@ fn ways(visit: &Visit) -> Html {
         details open[!visit.visitor.has_passwords && visit.visitor.oidc_url.is_empty()] {
             summary { "Sign in with a link" }
             form method="post" action="/sign-in" {
+                (crate::submissions::field())
                 input type="hidden" name="next" value=(next);
                 label data-without-link { "The link that posthousectl console printed" input name="link" autocomplete="off" required; }
                 button { "Open the console" }
@@ -99,6 +100,7 @@ fn invitation(visit: &Visit) -> Html {
     let link = if visit.is_post { visit.params.text("link") } else { "" };
     html! {
         form method="post" action="/invitation" {
+            (crate::submissions::field())
             label data-without-link hidden[!link.is_empty()] { "The link of your invitation" input name="link" value=(link) autocomplete="off" required; }
             label { "New password, at least 12 characters" input type="password" name="password" autocomplete="new-password" minlength="12" required; }
             label { "The same again" input type="password" name="again" autocomplete="new-password" required; }
@@ -109,8 +111,8 @@ fn invitation(visit: &Visit) -> Html {
 
 pub(crate) async fn sign_in(visit: &Visit) -> Result<Answer, Failure> {
     let params = &visit.params;
-    let password = params.exact("password").unwrap_or_default();
-    if params.exact("again").is_some_and(|again| again != password) {
+    let password = params.secret(SecretField::Password).unwrap_or_default();
+    if params.secret(SecretField::PasswordAgain).is_some_and(|again| again != password) {
         return Ok(Answer::Page(form(visit, Some(&Failure::invalid("the two passwords differ", "type them again")))));
     }
     // Without script, people paste the whole link.

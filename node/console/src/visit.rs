@@ -13,7 +13,7 @@ use posthouse_proto::words::DeviceState;
 use crate::basics::Basics;
 use crate::caller::Caller;
 use crate::failure::Failure;
-use crate::params::Params;
+use crate::params::{Params, SecretField};
 use crate::progress::Progress;
 use crate::response::Body;
 use crate::shared::Console;
@@ -47,6 +47,8 @@ pub(crate) struct Visit {
     /// Of the query, or of the form in a POST.
     pub(crate) params: Params,
     pub(crate) is_post: bool,
+    /// It is a step of an edit: a change that gets only the controls that were touched.
+    pub(crate) is_edit: bool,
     pub(crate) addresses: &'static [Address],
 }
 
@@ -70,6 +72,7 @@ pub(crate) enum Answer {
 }
 
 /// What differs between pages.
+#[derive(Clone)]
 pub(crate) struct Page {
     pub(crate) title: String,
     pub(crate) content: Html,
@@ -80,11 +83,21 @@ pub(crate) struct Page {
     pub(crate) address: Option<String>,
     /// How many rows its search has found, for the audit trail.
     pub(crate) found: usize,
+    /// It says that a change was made.
+    pub(crate) is_result: bool,
 }
 
 impl Page {
     pub(crate) fn new(title: impl Into<String>, content: Html) -> Self {
-        Self { title: title.into(), content, status: StatusCode::OK, source: None, address: None, found: 0 }
+        Self {
+            title: title.into(),
+            content,
+            status: StatusCode::OK,
+            source: None,
+            address: None,
+            found: 0,
+            is_result: false,
+        }
     }
 
     pub(crate) fn with_count(self, found: usize) -> Self {
@@ -170,8 +183,8 @@ impl Visit {
     }
 
     /// A secret as it was typed. It is never taken from an address, which browsers and proxies keep.
-    pub(crate) fn typed_secret(&self, name: &str) -> Option<String> {
-        self.params.exact(name).filter(|secret| self.is_post && !secret.is_empty()).map(str::to_owned)
+    pub(crate) fn typed_secret(&self, field: SecretField) -> Option<String> {
+        self.params.secret(field).filter(|secret| self.is_post && !secret.is_empty()).map(str::to_owned)
     }
 
     /// The address of this page, with some fields changed.

@@ -86,8 +86,13 @@ impl Visitor {
         self.exchange("GET", path, "\r\n").unwrap_or_else(|| self.request(path, &[]))
     }
 
-    /// Sends a form as a page of the console does.
+    /// Sends a form as a page of the console does. For `step=apply` of a change it sends the form, and then the review.
     pub fn post(&self, path: &str, fields: &[(&str, &str)]) -> Page {
+        by_review(path, fields, |fields, _| self.post_once(path, fields))
+    }
+
+    /// One request.
+    pub fn post_once(&self, path: &str, fields: &[(&str, &str)]) -> Page {
         let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
         let kind = "Content-Type: application/x-www-form-urlencoded";
         let rest = format!("{SAME_ORIGIN}\r\n{kind}\r\nContent-Length: {}\r\n\r\n{form}", form.len());
@@ -103,6 +108,10 @@ impl Visitor {
 
     /// Sends a form with these files in its field `files`.
     pub fn upload(&self, path: &str, fields: &[(&str, &str)], files: &[PathBuf]) -> Page {
+        by_review(path, fields, |fields, is_form| self.upload_once(path, fields, if is_form { files } else { &[] }))
+    }
+
+    fn upload_once(&self, path: &str, fields: &[(&str, &str)], files: &[PathBuf]) -> Page {
         let dir = tempfile::tempdir().unwrap();
         // The hidden fields of a review are too long for arguments.
         let fields = fields.iter().enumerate().map(|(index, (name, value))| {
@@ -164,6 +173,22 @@ impl Visitor {
         let cookies: Vec<String> = self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
         format!("Cookie: {}", cookies.join("; "))
     }
+}
+
+/// Sends `fields`. If they confirm a change without coming from its review, it asks for the review first, and confirms
+/// that as it is rendered. `send` also gets whether the request is the first.
+pub fn by_review(path: &str, fields: &[(&str, &str)], send: impl Fn(&[(&str, &str)], bool) -> Page) -> Page {
+    const APPLY: (&str, &str) = ("step", "apply");
+    let lacks_review = fields.contains(&APPLY) && fields.iter().all(|(name, _)| *name != "reviewed");
+    if !path.starts_with("/change/") || !lacks_review {
+        return send(fields, true);
+    }
+    let review = send(&[&[("step", "review")], fields].concat(), true);
+    if !review.body.contains("value=\"apply\"") {
+        return review;
+    }
+    let shown = review.untouched();
+    send(&Vec::from_iter(shown.iter().map(|(name, value)| (name.as_str(), value.as_str())).chain([APPLY])), false)
 }
 
 fn unescaped(html: &str) -> String {
@@ -235,6 +260,28 @@ impl Page {
     /// The first group of each match in the HTML.
     pub fn all(&self, pattern: &str) -> Vec<String> {
         Regex::new(pattern).unwrap().captures_iter(&self.body).map(|found| unescaped(&found[1])).collect()
+    }
+
+    /// The fields that a browser sends with a form in which nothing was touched.
+    pub fn untouched(&self) -> Vec<(String, String)> {
+        let controls = self.all("(?s)(<input [^>]*name=\"[^>]*>|<select .*?</select>|<textarea .*?</textarea>)");
+        let field = |control: &String| {
+            let part = |from: &str, to: &str| Some(control.split_once(from)?.1.split_once(to)?.0.to_owned());
+            let value = match &control[1..6] {
+                "input" => part(" value=\"", "\""),
+                "texta" => part(">", "</textarea>"),
+                _ => match control.split_once("\" selected") {
+                    Some((before, _)) => before.rsplit('"').next().map(str::to_owned),
+                    None => part("<option value=\"", "\""),
+                },
+            };
+            (part(" name=\"", "\"").unwrap(), value.unwrap_or_default())
+        };
+        let is_sent = |control: &&String| {
+            control.contains(" checked")
+                || !["type=\"checkbox\"", "type=\"radio\""].iter().any(|kind| control.contains(kind))
+        };
+        controls.iter().filter(is_sent).map(field).filter(|(name, _)| name != "q").collect()
     }
 
     /// The commands of the page or change itself, without the remedies of warnings.

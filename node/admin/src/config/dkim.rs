@@ -281,7 +281,7 @@ mod tests {
         assert_eq!(found(&[("a", true)]), ["a", ""]);
         assert_eq!(found(&[("a", true), ("b", false)]), ["a", "b"]);
         assert_eq!(found(&[("a", false), ("b", true)]), ["b", ""]);
-        assert_eq!(found(&[("a", false)]), ["", ""]);
+        assert_eq!(found(&[("b", false)]), ["", "b"]);
     }
 
     #[test]

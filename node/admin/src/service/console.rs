@@ -39,5 +39,5 @@ pub fn new_console(context: &Arc<Context>, counts: Counts, outbound: Arc<Outboun
         let answer = routes.clone().oneshot(request);
         async move { if caller.is_some_and(|caller| caller.is_hurried) { hurried(answer).await } else { answer.await } }
     }));
-    Console::new(transport, |call| lowest_right(call).role())
+    Console::new(transport, |call| lowest_right(call).role(), context.scope.clone())
 }

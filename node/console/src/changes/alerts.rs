@@ -9,8 +9,9 @@ use super::call::Call;
 use super::plan::{Form, Plan, removal};
 use crate::failure::Failure;
 use crate::pages::alerts::{PASSED, fields};
+use crate::params::SecretField;
 use crate::ui::command::Command;
-use crate::ui::forms::{Edited, edited, hidden, json, sent_authorities};
+use crate::ui::forms::{Edited, edited, hidden, json, sent_authorities, shown_revision};
 use crate::visit::Visit;
 
 async fn present(visit: &Visit) -> Result<v1::Alert, Failure> {
@@ -25,7 +26,7 @@ pub(super) async fn new_form(visit: &Visit) -> Result<Form, Failure> {
 
 pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
     let alert = present(visit).await?;
-    let fields = html! { (hidden(visit, "name", "")) (hidden(visit, "if_revision", &alert.revision.to_string())) (fields(visit, Some(&alert))) };
+    let fields = html! { (hidden(visit, "name", "")) (shown_revision(alert.revision)) (fields(visit, Some(&alert))) };
     Ok(Form { button: "Test and review", ..Form::new(format!("Edit alert {}", alert.name), fields) })
 }
 
@@ -39,7 +40,7 @@ pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {
 
 async fn put(visit: &Visit, present: Option<&v1::Alert>) -> Result<Plan, Failure> {
     let (name, create) = (visit.params.needed("name")?, present.is_none());
-    let url = visit.typed_secret("url_secret").map(|url| url.trim().to_owned());
+    let url = visit.typed_secret(SecretField::AlertUrl).map(|url| url.trim().to_owned());
     let command = Command::new(if create { "alert add" } else { "alert set" }).argument(&name);
     let command = command.option("url-file", if url.is_some() { "FILE" } else { "" });
     let Edited { message, command, .. } = edited::<Alert, v1::Alert>(visit, &json(&present), command)?;

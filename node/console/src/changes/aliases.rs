@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::pages::sending::aliases::{kind, rules};
 use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::forms::{Field, hidden, tick};
+use crate::ui::forms::{Field, hidden, shown_revision, tick};
 use crate::ui::parts::check;
 use crate::ui::text::capital;
 use crate::visit::Visit;
@@ -52,7 +52,7 @@ pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
     let found = all.iter().find(|rule| (&rule.pattern, &rule.connector) == (&key.pattern, &key.connector));
     let rule = found.ok_or_else(|| Failure::not_found(kind(visit), &key.pattern))?;
     let fields = html! {
-        (hidden(visit, "pattern", "")) (hidden(visit, "connector", "")) (hidden(visit, "if_revision", &rule.revision.to_string()))
+        (hidden(visit, "pattern", "")) (hidden(visit, "connector", "")) (shown_revision(rule.revision))
         div.form { (target(visit, rule)) }
     };
     Ok(Form::new(format!("Edit {} {}", kind(visit), rule.pattern), fields))

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use posthouse_client::reviewed::{IDS_MAX, Reviewed};
 use posthouse_proto::queue::add_holds;
 use posthouse_proto::rpc::{self, HasWriteOptions, Payload, Rpc};
 use posthouse_proto::v1::configuration_change::Change;
@@ -79,6 +80,21 @@ impl Call {
     /// A change that needs only the name of its object.
     pub(super) fn by_name(rpc: Rpc<v1::NameRequest, v1::WriteReply>, name: String) -> Self {
         Self::write(rpc, v1::NameRequest { name, options: None })
+    }
+
+    pub(super) fn is_of_messages(&self) -> bool {
+        matches!(self, Self::Queue(..) | Self::Resend(_) | Self::NoMessages)
+    }
+
+    /// Limits a change of messages to those that its review has found.
+    pub(super) fn limited_to(mut self, reviewed: &Reviewed) -> Self {
+        match &mut self {
+            Self::Queue(..) | Self::Resend(_) if reviewed.is_empty() => return Self::NoMessages,
+            Self::Queue(_, request) => reviewed.limit_queue(request),
+            Self::Resend(request) => reviewed.limit_resend(request),
+            _ => {}
+        }
+        self
     }
 
     pub(super) async fn make(self, visit: &Visit, options: WriteOptions) -> Result<Outcome, Failure> {
@@ -169,10 +185,11 @@ impl Call {
                 _ => return Ok(sum),
             };
             sum.changed += reply.changed;
-            if is_review {
+            if sum.ids.len() <= IDS_MAX {
                 sum.ids.extend(reply.ids);
             }
             sum.left += reply.left;
+            sum.under_way += reply.under_way;
             sum.awaiting_quorum += reply.awaiting_quorum;
             add_holds(&mut sum.held_by_rules, reply.held_by_rules);
             sum.unreachable.extend(reply.unreachable);

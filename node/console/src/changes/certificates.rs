@@ -14,6 +14,7 @@ use super::plan::{Form, Plan, Undo, uploads};
 use crate::failure::Failure;
 use crate::pages::clients::server::{console_host, covers};
 use crate::pages::receiving::certificates::{DEFAULT, all, day};
+use crate::params::SecretField;
 use crate::ui::command::Command;
 use crate::ui::forms::Field;
 use crate::ui::parts::check;
@@ -34,7 +35,8 @@ pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
 }
 
 pub(super) async fn import(visit: &Visit) -> Result<Plan, Failure> {
-    let new = upload::certificate(&uploads(visit)?, visit.typed_secret("password").unwrap_or_default()).await?;
+    let new =
+        upload::certificate(&uploads(visit)?, visit.typed_secret(SecretField::Password).unwrap_or_default()).await?;
     let (all, host) = (all(visit).await?, console_host(visit));
     let name = visit.params.or("name", &usual_name(&new, &all)).to_owned();
     let old = all.iter().find(|old| old.name == name);
@@ -61,11 +63,7 @@ pub(super) async fn import(visit: &Visit) -> Result<Plan, Failure> {
             (check(Tone::Warning, &format!("It is not for {host}, where you use this console. The cluster's CA makes certificate {} for that name and the nodes. {browser}", issue.name)))
         }
     };
-    let details = html! {
-        @if visit.params.exact("if_revision").is_none() {
-            input type="hidden" name="if_revision" value=(old.map_or(0, |old| old.revision));
-        }
-    };
+    let if_revision = Some(old.map_or(0, |old| old.revision));
     let first_command =
         for_console.as_ref().map(|issue| Command::new("tls issue").argument(&issue.name).option("smtp-name", &host));
     let command = new
@@ -79,7 +77,7 @@ pub(super) async fn import(visit: &Visit) -> Result<Plan, Failure> {
     let request =
         v1::ImportCertificateRequest { name, chain_pem: new.chain_pem, key_pem: new.key_pem, ..Default::default() };
     let call = Call::ImportCertificate(Box::new((request, for_console)));
-    Ok(Plan { checks, details, first_command, undo: FOR_GOOD, ..Plan::new(title, done, command, call, BACK) })
+    Ok(Plan { checks, if_revision, first_command, undo: FOR_GOOD, ..Plan::new(title, done, command, call, BACK) })
 }
 
 /// Which clients get the new certificate.

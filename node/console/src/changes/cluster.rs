@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::pages::history::record;
 use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::forms::{control_name, grouped, hidden, sent, setting_field};
+use crate::ui::forms::{control_name, grouped, sent, setting_field, shown_revision};
 use crate::ui::parts::check;
 use crate::ui::text::moment;
 use crate::visit::Visit;
@@ -143,7 +143,7 @@ fn present<'a>(all: &'a v1::ListSettingsReply, setting: &Setting) -> &'a str {
 pub(super) async fn settings_form(visit: &Visit) -> Result<Form, Failure> {
     let all = visit.ask(rpc::ListSettings, &v1::ListRequest::default()).await?;
     let fields = html! {
-        (hidden(visit, "if_revision", &all.revision.to_string()))
+        (shown_revision(all.revision))
         (grouped(Settings::settings().filter(|setting| setting.kind != Kind::Pem), |setting| setting_field(visit, setting, present(&all, setting))))
     };
     Ok(Form::new("Edit the settings", fields))

@@ -19,7 +19,8 @@ use crate::pages::receiving::connectors::who_may;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::{
-    Field, control_name, editable, grouped, hidden, json, list_field, radio, setting_field, text_of, tick, ticks,
+    Field, control_name, editable, grouped, hidden, json, list_field, radio, setting_field, shown_revision, text_of,
+    tick, ticks,
 };
 use crate::ui::parts::{check, icon};
 use crate::ui::text::{count, cut, local, short, text};
@@ -71,7 +72,7 @@ pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
                 @for (title, hint, controls) in sections { section { div { h2 { (title) } p.hint { (hint) } } div { (controls) } } }
                 (facts.all_settings())
                 div.row {
-                    (hidden(visit, "name", "")) (hidden(visit, "if_revision", &connector.revision.to_string()))
+                    (hidden(visit, "name", "")) (shown_revision(connector.revision))
                     button.primary name="step" value="review" { "Review…" }
                     a.button href=(url("/connector", &[("name", name)])) { "Cancel" }
                     span.end.muted.small { "A review follows, and you can undo it." }

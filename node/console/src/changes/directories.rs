@@ -12,8 +12,9 @@ use super::call::Call;
 use super::plan::{Form, Plan, Undo, removal};
 use crate::failure::Failure;
 use crate::pages::receiving::directories::{PASSED, fields};
+use crate::params::SecretField;
 use crate::ui::command::Command;
-use crate::ui::forms::{Edited, edited_with, hidden, json, sent_authorities};
+use crate::ui::forms::{Edited, edited_with, hidden, json, sent_authorities, shown_revision};
 use crate::ui::parts::check;
 use crate::visit::Visit;
 
@@ -29,7 +30,8 @@ pub(super) async fn new_form(visit: &Visit) -> Result<Form, Failure> {
 
 pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
     let directory = present(visit).await?;
-    let fields = html! { (hidden(visit, "name", "")) (hidden(visit, "if_revision", &directory.revision.to_string())) (fields(visit, Some(&directory))) };
+    let fields =
+        html! { (hidden(visit, "name", "")) (shown_revision(directory.revision)) (fields(visit, Some(&directory))) };
     Ok(Form { button: "Test and review", ..Form::new(format!("Edit directory {}", directory.name), fields) })
 }
 
@@ -42,7 +44,8 @@ pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {
 }
 
 async fn put(visit: &Visit, present: Option<&v1::Directory>) -> Result<Plan, Failure> {
-    let (name, create, password) = (visit.params.needed("name")?, present.is_none(), visit.typed_secret("password"));
+    let (name, create, password) =
+        (visit.params.needed("name")?, present.is_none(), visit.typed_secret(SecretField::Password));
     let with_scheme = |host: String| if host.contains("://") { host } else { format!("ldaps://{host}") };
     let servers: Vec<String> = parse::words(&[visit.params.owned("servers")]).into_iter().map(with_scheme).collect();
     let own = create.then(|| ("servers", servers.join(",")));

@@ -16,8 +16,8 @@ use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::{
-    Edited, Field, control_name, editable, edited, edited_with, hidden, json, list_field, reviewed_revision,
-    setting_field, text_of, title,
+    Edited, Field, control_name, editable, edited, edited_with, hidden, json, list_field, setting_field,
+    shown_revision, text_of, title,
 };
 use crate::ui::parts::check;
 use crate::visit::Visit;
@@ -95,7 +95,7 @@ pub(super) async fn create(visit: &Visit) -> Result<Plan, Failure> {
 
 pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
     let login = visit.login(&visit.params.needed("user")?).await?;
-    let kept = html! { (hidden(visit, "user", "")) (hidden(visit, "if_revision", &login.revision.to_string())) };
+    let kept = html! { (hidden(visit, "user", "")) (shown_revision(login.revision)) };
     Ok(Form::new(format!("Edit login {}", login.user), fields(visit, kept, &json(&login)).await?))
 }
 
@@ -127,7 +127,7 @@ pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {
 
 pub(super) async fn rotate(visit: &Visit) -> Result<Plan, Failure> {
     let login = visit.login(&visit.params.needed("user")?).await?;
-    let user = login.user;
+    let (user, if_revision) = (login.user, Some(login.revision));
     let command = Command::new("credential rotate").argument(&user);
     let undo = Undo::Impossible("This cannot be undone.");
     if visit.params.text("finish") == "true" {
@@ -135,12 +135,16 @@ pub(super) async fn rotate(visit: &Visit) -> Result<Plan, Failure> {
         let call = put(&user, v1::Credential::default(), request);
         let (title, done) = (format!("End the old password of {user}"), format!("{user} has only its newest password"));
         let checks = check(Tone::Warning, "Devices with the old password are refused from their next message on.");
-        return Ok(Plan { checks, undo, ..Plan::new(title, done, command.switch("finish", true), call, "/logins") });
+        return Ok(Plan {
+            checks,
+            undo,
+            if_revision,
+            ..Plan::new(title, done, command.switch("finish", true), call, "/logins")
+        });
     }
 
-    // A login has at most two passwords, so a further password ends both. A review must have said so.
-    let must_end_both = login.secrets.len() > 1 && visit.params.text("step") != "apply";
-    let ends_at_once = must_end_both || visit.params.text("keep_old") == "0";
+    // A login has at most two passwords, so a further password ends both.
+    let ends_at_once = login.secrets.len() > 1 || visit.params.text("keep_old") == "0";
     let keep_old_secs = ends_at_once.then_some(0);
     let request = v1::PutCredentialRequest { rotate: true, generate: true, keep_old_secs, ..Default::default() };
     let call = put(&user, v1::Credential::default(), request);
@@ -159,12 +163,11 @@ pub(super) async fn rotate(visit: &Visit) -> Result<Plan, Failure> {
         ),
     };
     let details = html! {
-        @if must_end_both && visit.params.exact("keep_old").is_none() { (hidden(visit, "keep_old", "0")) }
         @if !label.is_empty() { div.row { a.button href=(visit.here(&[("keep_old", other_choice)])) { (label) } } }
     };
     let (title, done) = (format!("Make a new password for {user}"), format!("{user} has a new password"));
     let plan = Plan::new(title, done, command, call, "/logins");
-    Ok(Plan { checks: check(Tone::Warning, effect), details, undo, sequel: Sequel::Card(user), ..plan })
+    Ok(Plan { checks: check(Tone::Warning, effect), details, undo, if_revision, sequel: Sequel::Card(user), ..plan })
 }
 
 pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {
@@ -176,7 +179,7 @@ pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {
     );
     let (command, undo) =
         (Command::new("credential delete").argument(&user), Undo::Impossible("Its password cannot be restored."));
-    let details = reviewed_revision(visit, visit.login(&user).await?.revision);
+    let if_revision = Some(visit.login(&user).await?.revision);
     let call = Call::by_name(rpc::DeleteCredential, user);
-    Ok(Plan { checks, details, undo, ..Plan::new(title, done, command, call, "/logins") })
+    Ok(Plan { checks, if_revision, undo, ..Plan::new(title, done, command, call, "/logins") })
 }

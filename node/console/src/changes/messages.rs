@@ -1,18 +1,18 @@
 //! Changes of messages: those in the queue, kept and quarantined messages, and queue rules.
 
-use jiff::Timestamp;
 use maud::{Html, html};
-use posthouse_client::reviewed::Reviewed;
+use posthouse_client::parse::words;
 use posthouse_client::words::Tone;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use super::call::{Call, Outcome, Verb};
-use super::plan::{Plan, Undo};
+use super::plan::{Form, Plan, Undo};
 use crate::failure::Failure;
 use crate::pages::queue::Selection;
 use crate::params::url;
 use crate::ui::command::Command;
+use crate::ui::forms::{Field, hidden};
 use crate::ui::parts::check;
 use crate::visit::Visit;
 
@@ -27,20 +27,12 @@ pub(super) async fn change(visit: &Visit) -> Result<Plan, Failure> {
     queue_plan(visit, visit.params.text("verb"), visit.params.owned("id"))
 }
 
-/// A change of the message `id`, or of the messages that the filters select. The service refuses it without both.
+/// A change of the messages in `id`, or of the messages that the filters select. The service refuses it without both.
 fn queue_plan(visit: &Visit, word: &str, id: String) -> Result<Plan, Failure> {
     let selection = Selection::of(visit);
-    let opposite = |verb| match selection.request.state.as_str() {
-        "" => Undo::Opposite(url(
-            "/change/queue",
-            &[&[("verb", verb), ("id", id.as_str())], selection.fields.as_slice()].concat(),
-        )),
-        // They have another state afterwards, which they share with other messages.
-        _ => Undo::Impossible("To take it back, release the messages in the queue."),
-    };
     let (verb, label, done, undo, warning) = match word {
         "retry" => (Verb::Retry, "Retry", "will be tried now", SENT, ""),
-        "hold" => (Verb::Hold, "Hold", "held", opposite("release"), "Messages that arrive later are not held."),
+        "hold" => (Verb::Hold, "Hold", "held", Undo::Release, "Messages that arrive later are not held."),
         "release" => (Verb::Release, "Release", "released", SENT, ""),
         "bounce" => {
             (Verb::Bounce, "Return", "returned", GONE, "Senders get a non-delivery report, which quotes your reason.")
@@ -50,41 +42,28 @@ fn queue_plan(visit: &Visit, word: &str, id: String) -> Result<Plan, Failure> {
         }
         _ => return Err(Failure::invalid("the change is not known", format!("it is \"{word}\""))),
     };
-    let command = selection.command(word).option("id", &id);
-    let (what, back) = match id.as_str() {
-        "" => (format!("the {}", selection.words()), "/queue".to_owned()),
-        id => (format!("message {id}"), url("/messages", &[("id", id)])),
+    let ids = words(&[id]);
+    let all = visit.params.text("all") == "true";
+    let command = selection.command(word).option("id", &ids.join(",")).switch("all", all);
+    let (what, back) = match ids.as_slice() {
+        [] if all => (format!("all {}", selection.words()), "/queue".to_owned()),
+        [] => (format!("the {}", selection.words()), "/queue".to_owned()),
+        [id] => (format!("message {id}"), url("/messages", &[("id", id)])),
+        _ => (format!("these {} messages", ids.len()), "/queue".to_owned()),
     };
-    let ids = if id.is_empty() { Vec::new() } else { vec![id] };
-    let mut request = v1::QueueRequest { ids, ..selection.request };
-    let call = match reviewed(visit)? {
-        Some(reviewed) if reviewed.is_empty() => Call::NoMessages,
-        Some(reviewed) => {
-            reviewed.limit_queue(&mut request);
-            Call::Queue(verb, Box::new(request))
-        }
-        None => Call::Queue(verb, Box::new(request)),
-    };
+    let call = Call::Queue(verb, Box::new(v1::QueueRequest { ids, all, ..selection.request }));
     let checks = if warning.is_empty() { Html::default() } else { check(Tone::Warning, warning) };
     let plan = Plan::new(format!("{label} {what}"), done.to_owned(), command, call, back);
-    Ok(Plan { checks, undo, details: time_of_review(), ..plan })
+    Ok(Plan { checks, undo, ..plan })
 }
 
-/// For the form of a review. It is made before the dry run.
-fn time_of_review() -> Html {
-    html! { input type="hidden" name="reviewed_at" value=(Timestamp::now().as_millisecond()); }
-}
-
-/// What the review has found, when it is confirmed.
-fn reviewed(visit: &Visit) -> Result<Option<Reviewed>, Failure> {
-    if !visit.is_post || visit.params.text("step") != "apply" {
-        return Ok(None);
-    }
-    let Some(at_ms) = visit.params.parsed("reviewed_at")? else { return Ok(None) };
-    let at = Timestamp::from_millisecond(at_ms)
-        .map_err(|error| Failure::invalid("the time of the review is not valid", error.to_string()))?;
-    let ids = visit.params.exact("reviewed_ids").map(|ids| ids.split_terminator(',').map(str::to_owned).collect());
-    Ok(Some(Reviewed { at, ids }))
+pub(super) async fn resend_form(visit: &Visit) -> Result<Form, Failure> {
+    let hint = "such as the corrected address; empty: the recipients for which it failed";
+    let fields = html! {
+        @for name in ["id", "sender", "recipient", "client-ip"] { (hidden(visit, name, "")) }
+        (Field::new("deliver-to", "Send to", hint).show(visit))
+    };
+    Ok(Form::new("Send again", fields))
 }
 
 /// Sends one kept message again, or all that a search without a subject finds.
@@ -106,22 +85,21 @@ pub(super) async fn resend(visit: &Visit) -> Result<Plan, Failure> {
     };
     let letters =
         Some(v1::LetterFilter { id, sender, recipient, client_ip, status: "kept".to_owned(), ..Default::default() });
-    let mut request = v1::MessageResendRequest { letters, until_ms: i64::MAX, ..Default::default() };
-    let call = match reviewed(visit)? {
-        Some(reviewed) if reviewed.is_empty() => Call::NoMessages,
-        Some(reviewed) => {
-            reviewed.limit_resend(&mut request);
-            Call::Resend(Box::new(request))
-        }
-        None => Call::Resend(Box::new(request)),
+    // Outlook copies `Anna Berg <anna@partner.example>; `.
+    let typed = visit.params.text("deliver-to").split([';', ',', '<', '>', ' ']);
+    let mut deliver_to: Vec<String> = typed.filter(|word| word.contains('@')).map(str::to_owned).collect();
+    if deliver_to.is_empty() {
+        // The service says what is wrong with it.
+        deliver_to = words(&[visit.params.owned("deliver-to")]);
+    }
+    let checks = match deliver_to.as_slice() {
+        [] => check(Tone::Good, "A message goes only to the recipients for which it failed."),
+        to => check(Tone::Warning, &format!("Each message goes to {} instead of its recipients.", to.join(", "))),
     };
-    let checks = check(Tone::Good, "A message goes only to the recipients for which it failed.");
-    Ok(Plan {
-        checks,
-        undo: SENT,
-        details: time_of_review(),
-        ..Plan::new(title, "sent again".to_owned(), command.switch("all", is_all), call, back)
-    })
+    let command = command.switch("all", is_all).option("deliver-to", &deliver_to.join(","));
+    let request = v1::MessageResendRequest { letters, deliver_to, until_ms: i64::MAX, ..Default::default() };
+    let call = Call::Resend(Box::new(request));
+    Ok(Plan { checks, undo: SENT, ..Plan::new(title, "sent again".to_owned(), command, call, back) })
 }
 
 pub(super) async fn cancel_rule(visit: &Visit) -> Result<Plan, Failure> {

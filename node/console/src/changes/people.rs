@@ -1,6 +1,5 @@
 //! Changes of people and API tokens. The history does not keep their past, so an undo is the opposite change.
 
-use http::StatusCode;
 use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_client::{advice, parse};
@@ -13,7 +12,7 @@ use super::plan::{Form, Plan, Sequel, Undo, removal, write_options};
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::forms::{Field, hidden, radio, reviewed_revision};
+use crate::ui::forms::{Field, hidden, radio, shown_revision};
 use crate::ui::parts::check;
 use crate::visit::Visit;
 
@@ -105,7 +104,7 @@ pub(super) async fn user(visit: &Visit) -> Result<Plan, Failure> {
 pub(super) async fn role_form(visit: &Visit) -> Result<Form, Failure> {
     let person = person(visit).await?;
     let fields = html! {
-        (hidden(visit, "name", "")) (hidden(visit, "if_revision", &person.revision.to_string()))
+        (hidden(visit, "name", "")) (shown_revision(person.revision))
         fieldset { legend { "Role" } @for (role, label) in &ROLES[1..] { (radio(visit, ["role", role, &person.role], label, "")) } }
     };
     Ok(Form::new(format!("Change the role of {}", person.name), fields))
@@ -138,10 +137,10 @@ pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {
     };
     let plan = removal(visit, "user", list_of(&person), effect, rpc::DeleteAdministrator)?;
     let plan = with_derived_access(visit, Plan { undo: Undo::Impossible("This cannot be undone."), ..plan }).await?;
-    Ok(Plan { details: html! { (plan.details) (reviewed_revision(visit, person.revision)) }, ..plan })
+    Ok(Plan { if_revision: Some(person.revision), ..plan })
 }
 
-/// Ties the confirmation to the access that the review has shown to end, and offers to keep that access.
+/// Names the access that ends with a change, and offers to keep that access.
 async fn with_derived_access(visit: &Visit, plan: Plan) -> Result<Plan, Failure> {
     let options = v1::WriteOptions { dry_run: true, ..write_options(visit)? };
     let command = plan.command.switch("cascade", options.cascade).switch("keep-access", options.keep_access);
@@ -154,8 +153,7 @@ async fn with_derived_access(visit: &Visit, plan: Plan) -> Result<Plan, Failure>
     let warnings = advice::of_change(&tried);
     let derived = warnings.iter().filter(|warning| advice::is_lasting_access(warning));
     let objects: Vec<&str> = derived.map(|warning| warning.object.as_str()).collect();
-    let other_review =
-        |keep| visit.here(&[("keep_access", keep), ("cascade", ""), ("step", "review"), ("reviewed_plan", "")]);
+    let other_review = |keep| visit.here(&[("keep_access", keep), ("cascade", ""), ("step", "review")]);
 
     if keeps_access {
         let details = html! {
@@ -164,18 +162,10 @@ async fn with_derived_access(visit: &Visit, plan: Plan) -> Result<Plan, Failure>
         return Ok(Plan { details, ..plan });
     }
 
-    if let Some(reviewed) = visit.params.exact("reviewed_plan")
-        && visit.params.text("step") == "apply"
-        && objects.iter().any(|object| !reviewed.split(' ').any(|shown| shown == *object))
-    {
-        let cause = "a token or invitation was made since; nothing was changed, so review it again";
-        return Err(Failure::new(StatusCode::CONFLICT, "the change differs from its review", cause));
-    }
     let details = html! {
         @if !objects.is_empty() {
             div.row { a.button href=(other_review("true")) { "Let these keep working" } span.muted.small { "Otherwise scripts that use these tokens stop." } }
         }
-        input type="hidden" name="reviewed_plan" value=(objects.join(" "));
     };
     if objects.is_empty() {
         return Ok(Plan { details, ..plan });

@@ -9,8 +9,9 @@ use posthouse_proto::rpc::{self, Rpc};
 use posthouse_proto::v1;
 use posthouse_proto::v1::WriteOptions;
 
-use super::call::Call;
+use super::call::{Call, Outcome};
 use crate::failure::Failure;
+use crate::params::url;
 use crate::sitemap::Section;
 use crate::ui::command::Command;
 use crate::ui::parts::check;
@@ -24,6 +25,8 @@ pub(crate) struct Action {
     pub(crate) section: Section,
     /// The lowest role that the service lets do some of it.
     pub(crate) role: Role,
+    /// Its plan gets only the controls that were touched.
+    pub(super) is_edit: bool,
     /// `None`: the link to it says all.
     pub(super) form: Option<Handler<Form>>,
     pub(super) plan: Handler<Plan>,
@@ -62,6 +65,12 @@ pub(super) struct Plan {
     pub(super) test_warnings: Vec<String>,
     /// The first answer of the review, if it is more than that the cluster would accept the change.
     pub(super) verdict: Option<Html>,
+    /// Stands above the verdict.
+    pub(super) notice: Html,
+    /// The change is only for this revision of an object that the history does not keep.
+    pub(super) if_revision: Option<u64>,
+    /// What else the review depends on, beside the commands and the dry run.
+    pub(super) basis: String,
     /// Further parts of the review, inside its form.
     pub(super) details: Html,
     /// The command that comes before `command`.
@@ -79,8 +88,41 @@ pub(super) enum Undo {
     History,
     /// By the change at this address.
     Opposite(String),
+    /// By the release of the messages that it has held.
+    Release,
     /// Why not.
     Impossible(&'static str),
+}
+
+/// The most messages whose ids fit into the address of an undo.
+const RELEASED_MAX: u64 = 200;
+
+impl Undo {
+    /// What the review says about it.
+    pub(super) fn promise(&self, tried: Option<&Outcome>) -> &'static str {
+        match (self, tried) {
+            (Self::Impossible(why), _) => why,
+            (Self::Release, Some(Outcome::Messages(reply))) if reply.changed > RELEASED_MAX => {
+                "To take it back, release the messages in the queue."
+            }
+            _ => "You can undo this.",
+        }
+    }
+
+    /// The address of the change that takes `outcome` back.
+    pub(super) fn address(&self, outcome: &Outcome) -> Option<String> {
+        match (self, outcome) {
+            (_, Outcome::Written(v1::WriteReply { changed: false, .. }, _)) => None,
+            (Self::History, Outcome::Written(write, _)) => {
+                Some(url("/change/undo", &[("revision", &write.revision.to_string())]))
+            }
+            (Self::Opposite(address), _) => Some(address.clone()),
+            (Self::Release, Outcome::Messages(reply)) if (1..=RELEASED_MAX).contains(&reply.changed) => {
+                Some(url("/change/queue", &[("verb", "release"), ("id", &reply.ids.join(","))]))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// What the result shows in addition.
@@ -134,6 +176,9 @@ impl Plan {
             checks: Html::default(),
             test_warnings: Vec::new(),
             verdict: None,
+            notice: Html::default(),
+            if_revision: None,
+            basis: String::new(),
             details: Html::default(),
             first_command: None,
             undo: Undo::History,

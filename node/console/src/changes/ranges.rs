@@ -1,7 +1,5 @@
 //! Changes of a connector's ranges: allowing one device, with its checks, and lists of ranges.
 
-use std::net::IpAddr;
-
 use jiff::Timestamp;
 use maud::html;
 use posthouse_client::shortcuts::Template;
@@ -21,6 +19,7 @@ use crate::pages::clients::allow::{
     ENDS, allow_fields, connectors_for_devices, device_checks, find, no_connector, usual,
 };
 use crate::params::url;
+use crate::pasted::ip_address;
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, hidden};
 use crate::ui::parts::check;
@@ -41,9 +40,8 @@ pub(super) async fn allow_form(visit: &Visit) -> Result<Form, Failure> {
 
 pub(super) async fn allow(visit: &Visit) -> Result<Plan, Failure> {
     let cause = "write one IP address, such as 10.20.31.7; the page of a connector takes ranges";
-    let address: IpAddr =
-        visit.params.text("address").parse().map_err(|_| Failure::invalid("the address is not valid", cause))?;
-    let address = address.to_canonical().to_string();
+    let address = ip_address(visit.params.text("address"));
+    let address = address.ok_or_else(|| Failure::invalid("the address is not valid", cause))?.to_string();
     let cause = "say what the device is, so that others can tell later whether it is still needed";
     visit.params.needed("note").map_err(|_| Failure::invalid("\"What it is\" is empty", cause))?;
     let connector = match visit.params.text("connector") {

@@ -14,14 +14,16 @@ use super::call::Call;
 use super::new_route::{UNTESTABLE, recipient_field};
 use super::plan::{Form, Plan};
 use crate::failure::Failure;
-use crate::params::url;
+use crate::pages::sending::routes::example;
+use crate::params::{SecretField, url};
 use crate::ui::command::Command;
 use crate::ui::forms::{
     Edited, Field, authorities_field, control_name, editable, edited, grouped, hidden, json, list_field, radio,
-    sent_authorities, setting_field, text_of, tick,
+    sent_authorities, setting_field, shown_revision, text_of, tick,
 };
 use crate::ui::next_hop::{HOSTS_HINT, TLS, destination};
 use crate::ui::parts::{answer, check};
+use crate::ui::tested;
 use crate::ui::text::sentence;
 use crate::visit::Visit;
 
@@ -58,17 +60,30 @@ async fn tested_plan(
         || request.oauth_secret.is_some()
         || changed.as_object().is_some_and(|fields| fields.iter().any(is_set));
     let plan = plan(Call::write(rpc::PutRoute, request.clone()));
-    if !concerns_connection || present.mx() || !visit.is_post || visit.params.text("step") != "review" {
+    if !concerns_connection {
         return Ok(plan);
     }
+    let untested = |why: &str| Some(answer(Tone::Warning, "The change is not tested.", why));
+    if present.mx() {
+        return Ok(Plan { verdict: untested("Test the route with a recipient afterwards."), ..plan });
+    }
+    if !visit.is_post || visit.params.text("step") != "review" {
+        return Ok(Plan { verdict: untested("Go back to the form to test it."), ..plan });
+    }
 
-    let test = v1::TestChangeRequest { route: Some(request), domain: visit.params.owned("try"), ..Default::default() };
+    let spaces = request.route.as_ref().and_then(|new| new.address_spaces.clone());
+    let domain = visit.params.or("try", &example(&spaces.or_else(|| present.address_spaces.clone()))).to_owned();
+    let test = v1::TestChangeRequest { route: Some(request), domain, ..Default::default() };
     match visit.send(rpc::TestChange, &test).await {
-        Ok(reply) => Ok(plan.with_test(reply, "Every node passed the test.")),
+        Ok(reply) => {
+            let has_failed = reply.results.iter().any(|result| !result.ok);
+            let checks = html! { @if has_failed { (check(Tone::Bad, tested::fate_of_mail(&reply))) } };
+            Ok(Plan { checks, ..plan }.with_test(reply, "Every node passed the test."))
+        }
         Err(failure) => {
             let v1::Problem { code, message, cause, .. } = &*failure.problem;
             let why = if code == UNTESTABLE { cause.clone() } else { format!("{message}: {cause}") };
-            Ok(Plan { verdict: Some(answer(Tone::Warning, "The change is not tested.", &sentence(&why))), ..plan })
+            Ok(Plan { verdict: untested(&sentence(&why)), ..plan })
         }
     }
 }
@@ -96,7 +111,7 @@ pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
                 div.form {
                     (Field { value: &hosts, ..Field::new("hosts", "Smart host", HOSTS_HINT) }.needed().show(visit))
                     (own("auth_user"))
-                    (Field { is_secret: true, ..Field::new("secret", secret, "empty: it stays as it is") }.show(visit))
+                    (Field::secret(SecretField::OfRoute, secret, "empty: it stays as it is").show(visit))
                     (recipient_field(visit))
                 }
                 @if !route.oauth_grant.is_empty() {
@@ -116,7 +131,7 @@ pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
                 }
             }
             div.row {
-                (hidden(visit, "name", "")) (hidden(visit, "if_revision", &route.revision.to_string()))
+                (hidden(visit, "name", "")) (shown_revision(route.revision))
                 button.primary name="step" value="review" { "Review…" }
                 a.button href="/routes" { "Cancel" }
                 span.end.muted.small { "A review follows, and you can undo it." }
@@ -154,7 +169,7 @@ pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {
     };
     let (smart_hosts, address_spaces) =
         (changed("hosts", &present.smart_hosts), changed("domains", &present.address_spaces));
-    let secret = visit.typed_secret("secret");
+    let secret = visit.typed_secret(SecretField::OfRoute);
     let (auth_password, oauth_secret) = if present.oauth_grant.is_empty() { (secret, None) } else { (None, secret) };
     let command = Command::new("route set")
         .argument(name)
@@ -186,10 +201,10 @@ pub(super) async fn secret_form(visit: &Visit) -> Result<Form, Failure> {
         (hidden(visit, "name", ""))
         div.form {
             @if is_oauth {
-                (Field { has_lines: true, ..Field::new("secret", "New secret", "the client secret, or a certificate with its key as PEM") }.needed().show(visit))
+                (Field { has_lines: true, ..Field::secret(SecretField::OfRoute, "New secret", "the client secret, or a certificate with its key as PEM") }.needed().show(visit))
                 (Field::new("set.oauth_secret_expires_at", "It ends on", "such as 2028-12-31; the overview warns 30 days before").show(visit))
             } @else {
-                (Field { is_secret: true, ..Field::new("secret", "New password", "") }.needed().show(visit))
+                (Field::secret(SecretField::OfRoute, "New password", "").needed().show(visit))
             }
         }
     };
@@ -200,7 +215,7 @@ pub(super) async fn secret(visit: &Visit) -> Result<Plan, Failure> {
     let present = visit.route(&visit.params.needed("name")?).await?;
     let name = &present.name;
     let secret = visit
-        .typed_secret("secret")
+        .typed_secret(SecretField::OfRoute)
         .ok_or_else(|| Failure::invalid("the secret is missing", "type it into the form"))?;
     let command = Command::new("route set").argument(name);
     let Edited { message, command, .. } = edited::<SendConnector, v1::Route>(visit, &json(&present), command)?;

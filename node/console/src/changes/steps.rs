@@ -1,10 +1,10 @@
-//! The three steps of every change: form, review and result. Only a POST with `step=apply` changes anything.
+//! The three steps of every change: form, review and result. Only the confirmation of a review changes anything.
 
 use http::StatusCode;
+use jiff::Timestamp;
 use maud::{Html, html};
 use posthouse_client::advice::{is, of_change};
-use posthouse_client::messages::{messages, rule_holds};
-use posthouse_client::reviewed::Reviewed;
+use posthouse_client::messages::{messages, rule_holds, under_way};
 use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
 use posthouse_proto::problem::code;
@@ -12,13 +12,14 @@ use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, WriteOptions};
 
 use super::call::Outcome;
-use super::plan::{Action, Form, Plan, Sequel, Undo, write_options};
-use super::reviewed_effects;
+use super::plan::{Action, Form, Plan, Sequel, write_options};
+use super::shown::{self, Shown};
 use crate::failure::Failure;
 use crate::pages::clients::card;
 use crate::pages::nodes;
 use crate::pages::sending::dkim;
-use crate::params::{CARRIED, url};
+use crate::params::{AT_FIRST, CARRIED, SecretField, url};
+use crate::submissions;
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, from_setup};
 use crate::ui::parts::{answer, begin, changes, check, differences, gap, guard_check, is_blank, mark, problem, shape};
@@ -29,44 +30,38 @@ use crate::visit::{Page, Visit};
 
 /// How long a result waits until every node uses the change, so that the next page shows it on whichever node.
 const NODES_TIMEOUT_MS: u64 = 1500;
-/// The fields that the review has controls for.
-const REVIEW_FIELDS: [&str; 8] = [
-    "step",
-    "reason",
-    "accept_risk",
-    "prefer",
-    "reviewed_plan",
-    "reviewed_at",
-    "reviewed_ids",
-    reviewed_effects::FIELD,
-];
 const WITH_FILES: &str = "multipart/form-data";
 /// Proxies refuse longer addresses.
 const QUERY_BYTES_MAX: usize = 4000;
 
 pub(super) async fn steps(visit: &Visit, action: &Action) -> Result<Page, Failure> {
-    let mut page = step(visit, action).await?;
+    let shown = if visit.is_post { Shown::sent(&visit.params)? } else { None };
+    let mut visit = Visit { is_edit: action.is_edit, ..visit.clone() };
+    if let Some(shown) = &shown {
+        visit.params.complete(&shown.fields);
+    }
+    // So an edit keeps what another person has changed since its form was opened.
+    let untouched = visit.params.untouched();
+    visit.params.remove(|name| {
+        let is_of_steps = name.starts_with(AT_FIRST) || [shown::FIELD, submissions::FIELD].contains(&name);
+        is_of_steps || untouched.iter().any(|control| control == name)
+    });
+
+    let confirmed = shown.filter(|_| visit.params.text("step") == "apply");
+    let mut page = Box::pin(step(&visit, action, confirmed)).await?;
     if visit.is_post && page.address.is_none() {
-        page.address = Some(address_for_history(visit, action));
+        page.address = Some(address_for_history(&visit, action));
     }
     Ok(page)
 }
 
-/// Whether a field of this name has a password or a key.
-fn is_secret(name: &str) -> bool {
-    name.ends_with("password") || name.ends_with("secret")
-}
-
 /// What Back and Reload open instead of an answer to a POST. Browsers keep it, so it has no secret.
 fn address_for_history(visit: &Visit, action: &Action) -> String {
-    let has_secret = !visit.params.files().is_empty()
-        || visit.params.iter().any(|(name, value)| is_secret(name) && !value.is_empty());
-    let step = if has_secret || visit.params.text("step") == "form" { "form" } else { "review" };
-    let kept = visit
-        .params
-        .iter()
-        .filter(|(name, _)| !is_secret(name) && !["step", "reviewed_ids", reviewed_effects::FIELD].contains(name));
+    let has_secret = SecretField::ALL.into_iter().any(|field| visit.typed_secret(field).is_some());
+    let needs_form = has_secret || !visit.params.files().is_empty() || visit.params.text("step") == "form";
+    let step = if needs_form { "form" } else { "review" };
     // Empty fields stay, because they clear a setting.
+    let kept = visit.params.iter().filter(|(name, _)| *name != "step");
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(kept).append_pair("step", step).finish();
     if query.len() <= QUERY_BYTES_MAX {
         format!("{}?{query}", action.path)
@@ -75,44 +70,45 @@ fn address_for_history(visit: &Visit, action: &Action) -> String {
     }
 }
 
-async fn step(visit: &Visit, action: &Action) -> Result<Page, Failure> {
-    let step = visit.params.text("step");
-    let is_real = visit.is_post && step == "apply";
+/// `confirmed` is the review that the visit confirms. Without it, nothing is changed.
+async fn step(visit: &Visit, action: &Action, confirmed: Option<Shown>) -> Result<Page, Failure> {
+    let is_past_form = matches!(visit.params.text("step"), "review" | "apply");
     // A POST of a lower role goes on, and the service refuses it.
-    if action.form.is_some() && !matches!(step, "review" | "apply") || !visit.is_post && !visit.has(action.role) {
+    if action.form.is_some() && !is_past_form || !visit.is_post && !visit.has(action.role) {
         return form(visit, action, None).await;
     }
-    let plan = match (action.plan)(visit).await {
+    let mut plan = match (action.plan)(visit).await {
         Ok(plan) if plan.connects && !visit.is_post => return form(visit, action, None).await,
         Ok(plan) if visit.params.text("from") == "setup" => Plan { back: "/setup".to_owned(), ..plan },
         Ok(plan) => plan,
         Err(failure) => return form(visit, action, Some(failure)).await,
     };
 
-    let options = WriteOptions { dry_run: !is_real, names_devices: !is_real, ..write_options(visit)? };
+    let sent = write_options(visit)?;
+    let options = WriteOptions { if_revision: sent.if_revision.or(plan.if_revision), ..sent };
     let command = plan.command.clone().switch("accept-risk", options.accept_risk).option("reason", &options.reason);
-    // A dry run that connects is not repeated, because a directory counts wrong passwords.
-    if is_real && !plan.connects && visit.params.exact(reviewed_effects::FIELD).is_some() {
-        let again = WriteOptions { dry_run: true, names_devices: true, ..options.clone() };
-        if let Ok(outcome) = plan.call.clone().make(visit, again.clone()).await
-            && let Outcome::Written(tried, _) = &outcome
-            && !reviewed_effects::has_shown(visit, tried)
-        {
-            let differs = answer(
-                Tone::Warning,
-                "The change differs from its review.",
-                "Nothing was changed. This is what it would do now.",
-            );
-            let plan = Plan { verdict: Some(differs), ..plan };
-            let page = review(visit, action, &plan, &command, (&again, Ok(&outcome)));
-            return Ok(Page { status: StatusCode::CONFLICT, ..page });
-        }
+    let began = Timestamp::now();
+    let mut status = StatusCode::OK;
+    let confirmation = match &confirmed {
+        Some(shown) => confirm(visit, &plan, shown, &options).await,
+        None => Ok(None),
+    };
+    let tried = match confirmation {
+        Ok(Some(outcome)) => return Ok(result(visit, plan, &command, &outcome).await),
+        Ok(None) => plan.call.clone().make(visit, as_dry_run(&options)).await,
+        Err(failure) => Err(failure),
+    };
+    if confirmed.is_some() {
+        let more = "Nothing was changed. This is what it would do now.";
+        plan.notice = answer(Tone::Warning, "The change differs from its review.", more);
+        status = StatusCode::CONFLICT;
     }
-    match plan.call.clone().make(visit, options.clone()).await {
-        Ok(outcome) if is_real => Ok(result(visit, plan, &command, &outcome).await),
-        Ok(outcome) => Ok(review(visit, action, &plan, &command, (&options, Ok(&outcome)))),
+
+    match tried {
+        Ok(outcome) => Ok(Page { status, ..review(visit, action, &plan, &command, (&options, began, Ok(&outcome))) }),
         Err(failure) if visit.may(Task::OverrideGuard) && is_of_guard(&failure.problem.code) => {
-            Ok(Page { status: failure.status, ..review(visit, action, &plan, &command, (&options, Err(&failure))) })
+            let page = review(visit, action, &plan, &command, (&options, began, Err(&failure)));
+            Ok(Page { status: failure.status, ..page })
         }
         Err(failure) if failure.needs_new_sign_in() => {
             let sign_in = url("/sign-in", &[("next", &address_for_history(visit, action))]);
@@ -124,6 +120,29 @@ async fn step(visit: &Visit, action: &Action) -> Result<Page, Failure> {
         }
         Err(failure) => form(visit, action, Some(failure)).await,
     }
+}
+
+fn as_dry_run(options: &WriteOptions) -> WriteOptions {
+    WriteOptions { dry_run: true, names_devices: true, ..options.clone() }
+}
+
+/// Makes the change, unless it differs from what its review has `shown`.
+async fn confirm(
+    visit: &Visit,
+    plan: &Plan,
+    shown: &Shown,
+    options: &WriteOptions,
+) -> Result<Option<Outcome>, Failure> {
+    let call = plan.call.clone().limited_to(&shown.messages());
+    // A dry run that connects is not repeated, because a directory counts wrong passwords.
+    let tried = match plan.connects || call.is_of_messages() {
+        true => None,
+        false => Some(call.clone().make(visit, as_dry_run(options)).await?),
+    };
+    if !shown.includes(plan, tried.as_ref()) {
+        return Ok(None);
+    }
+    call.make(visit, options.clone()).await.map(Some)
 }
 
 fn is_of_guard(refused: &str) -> bool {
@@ -139,7 +158,11 @@ async fn form(visit: &Visit, action: &Action, failure: Option<Failure>) -> Resul
     let Form { title, fields, button, has_files, is_whole, lead } = make(visit).await?;
     let content = html! {
         div { h1 { (text(&title)) } @if !lead.is_empty() { p.muted { (text(&lead)) } } }
-        @if let Some(failure) = &failure { div.narrow { (problem(failure)) } }
+        @if let Some(failure) = &failure { div.narrow {
+            @if failure.is_about_revision() {
+                (answer(Tone::Warning, "Another person has changed this meanwhile.", "Nothing was changed. The form has your input; review it again."))
+            } @else { (problem(failure)) }
+        } }
         @if is_whole { (fields) } @else {
             form.card.detail.narrow method="post" action=(action.path) enctype=[has_files.then_some(WITH_FILES)] {
                 div { (fields) (from_setup(visit)) }
@@ -154,15 +177,15 @@ async fn form(visit: &Visit, action: &Action, failure: Option<Failure>) -> Resul
     Ok(Page { status: failure.map_or(StatusCode::OK, |failure| failure.status), ..Page::new(title, content) })
 }
 
-/// `tried` has the options and the result of the dry run; an error is that of the open-relay guard.
+/// `tried` has the options, the beginning and the result of the dry run; an error is that of the open-relay guard.
 fn review(
     visit: &Visit,
     action: &Action,
     plan: &Plan,
     command: &Command,
-    tried: (&WriteOptions, Result<&Outcome, &Failure>),
+    tried: (&WriteOptions, Timestamp, Result<&Outcome, &Failure>),
 ) -> Page {
-    let (options, tried) = tried;
+    let (options, began, tried) = tried;
     let is_at_risk = visit.may(Task::OverrideGuard) && (options.accept_risk || tried.is_err());
     let reason = Field {
         value: &options.reason,
@@ -174,24 +197,23 @@ fn review(
         form.card.detail.narrow method="post" action=(action.path) enctype=[visit.params.files().first().map(|_| WITH_FILES)] {
             div {
                 @match tried {
-                    Ok(outcome) => (effects(visit, plan, outcome, false)),
+                    Ok(outcome) => { (plan.notice) (effects(visit, plan, outcome, false)) },
                     Err(failure) => (problem(failure)),
                 }
                 (plan.details)
             }
             div {
-                @for (name, value) in visit.params.iter().filter(|(name, _)| !REVIEW_FIELDS.contains(name) && (visit.is_post || !is_secret(name))) {
-                    input type="hidden" name=(name) value=(value);
-                }
-                @if let Ok(Outcome::Written(write, _)) = tried { (reviewed_effects::field(write)) }
-                @for file in visit.params.files() { input type="hidden" name=(CARRIED) value=(file.carried()); }
-                @if let Ok(Outcome::Messages(reply)) = tried { @if let Some(ids) = Reviewed::ids_of(reply) {
-                    input type="hidden" name="reviewed_ids" value=(ids.join(","));
+                (Shown::new(&visit.params, plan, tried.ok(), began).field())
+                (submissions::field())
+                @for field in SecretField::ALL { @if let Some(secret) = visit.typed_secret(field) {
+                    input type="hidden" name=(field.name()) value=(secret);
                 } }
+                @for file in visit.params.files() { input type="hidden" name=(CARRIED) value=(file.carried()); }
                 @if is_at_risk {
-                    label.choice { input type="checkbox" name="accept_risk" checked[options.accept_risk] required; span { "Override the open-relay guard. The history records it with my name." } }
+                    label.choice { input type="checkbox" name="accept_risk" value="on" checked[options.accept_risk] required; span { "Override the open-relay guard. The history records it with my name." } }
                 }
-                (reason.show(visit))
+                // The reason is no part of the object, so it counts also if it is not touched.
+                (reason.show(&Visit { is_edit: false, ..visit.clone() }))
                 @if let Some(first) = &plan.first_command { (first) }
                 (command)
                 div.row {
@@ -200,7 +222,7 @@ fn review(
                     @if action.form.is_some() { button name="step" value="form" formnovalidate { "Back to the form" } }
                     // A new object has no page yet.
                     a.button href=(if action.path.starts_with("/change/new-") && plan.back.contains('?') { action.section.entry().0 } else { &plan.back }) { "Cancel" }
-                    span.muted.small.end { @if let Undo::Impossible(why) = plan.undo { (why) } @else { "You can undo this." } }
+                    span.muted.small.end { (plan.undo.promise(tried.ok())) }
                 }
             }
         }
@@ -272,6 +294,7 @@ fn message_checks(reply: &v1::QueueChangeReply, has_done: bool) -> Html {
     let warning = |words: String| check(Tone::Warning, &words);
     html! {
         @if has_done && !reply.more.is_empty() { (warning("More messages are left. Repeat the change, or use the command.".to_owned())) }
+        @if let Some(words) = under_way(reply) { (warning(sentence(&words))) }
         @if reply.left > 0 { (warning(format!("{} without a sender cannot be returned, and stay.", messages(reply.left)))) }
         @if reply.awaiting_quorum > 0 { (warning(format!("{} wait until most nodes are back.", messages(reply.awaiting_quorum)))) }
         @if !reply.arriving.is_empty() { (warning(format!("Messages of {} are being taken over, and are not included.", reply.arriving.join(" and ")))) }
@@ -299,7 +322,8 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
         Outcome::Messages(reply) => {
             let shared = &visit.console.shared;
             tokio::join!(shared.queue.forget(), shared.held.forget(), shared.status.forget());
-            let is_whole = reply.changed > 0 && reply.unreachable.is_empty() && reply.more.is_empty();
+            let is_whole =
+                reply.changed > 0 && reply.under_way == 0 && reply.unreachable.is_empty() && reply.more.is_empty();
             let detail = if reply.changed == 0 && reply.held_by_rules.is_empty() {
                 "No message matched any more, or it was so already."
             } else {
@@ -313,14 +337,7 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
             )
         }
     };
-    let undo = match (&plan.undo, outcome) {
-        (_, Outcome::Written(v1::WriteReply { changed: false, .. }, _)) | (Undo::Impossible(_), _) => None,
-        (Undo::History, Outcome::Written(write, _)) => {
-            Some(url("/change/undo", &[("revision", &write.revision.to_string())]))
-        }
-        (Undo::Opposite(address), _) => Some(address.clone()),
-        (Undo::History, _) => None,
-    };
+    let undo = plan.undo.address(outcome);
     let (sequel, source) = match &plan.sequel {
         Sequel::Nothing => (Html::default(), None),
         Sequel::Remainder(lists) => (lists.clone(), None),
@@ -354,7 +371,7 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
             }
         }
     };
-    Page { source, address: Some(plan.back), ..Page::new(title, content) }
+    Page { source, address: Some(plan.back), is_result: true, ..Page::new(title, content) }
 }
 
 /// `Revision 41, on 3/3 nodes.`

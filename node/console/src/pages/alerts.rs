@@ -7,6 +7,7 @@ use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
+use crate::params::SecretField;
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, authorities_field, editable, json, setting_field, text_of};
 use crate::ui::list::{Cell, List};
@@ -69,7 +70,7 @@ pub(crate) fn fields(visit: &Visit, present: Option<&v1::Alert>) -> Html {
     };
     html! {
         div.form {
-            (Field { is_secret: true, is_needed: is_new, ..Field::new("url_secret", "Web address of a chat or pager", hint) }.show(visit))
+            (Field { is_needed: is_new, ..Field::secret(SecretField::AlertUrl, "Web address of a chat or pager", hint) }.show(visit))
             @if is_new { (Field { value: "chat", ..Field::new("name", "Name of the receiver", "") }.needed().show(visit)) }
         }
         details open[!is_new] { summary { "More" } div.form {

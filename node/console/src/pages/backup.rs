@@ -10,6 +10,7 @@ use posthouse_proto::v1;
 use posthouse_proto::words::StepState;
 
 use crate::failure::Failure;
+use crate::params::SecretField;
 use crate::ui::command::Command;
 use crate::ui::parts::{answer, gap, problem};
 use crate::ui::text::moment;
@@ -87,8 +88,8 @@ async fn create(visit: &Visit) -> Result<Vec<u8>, Failure> {
     if !visit.has_tls() {
         return Err(Failure::new(StatusCode::FORBIDDEN, "no backup was made", "the connection has no TLS"));
     }
-    let passphrase = visit.typed_secret("password");
-    if passphrase != visit.typed_secret("again") {
+    let passphrase = visit.typed_secret(SecretField::Password);
+    if passphrase != visit.typed_secret(SecretField::PasswordAgain) {
         return Err(Failure::invalid("the two passphrases differ", "type them again"));
     }
     let request = v1::CreateBackupRequest {

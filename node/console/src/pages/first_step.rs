@@ -11,6 +11,7 @@ use posthouse_proto::v1;
 
 use crate::basics::Basics;
 use crate::failure::Failure;
+use crate::params::SecretField;
 use crate::sign_in;
 use crate::ui::forms::Field;
 use crate::visit::{Role, Visit};
@@ -32,14 +33,15 @@ pub(super) fn form(visit: &Visit, basics: &Basics) -> Html {
     let unlisted = Some(&basics.time_zone).filter(|zone| !ZONES.contains(zone));
     let zones: Vec<_> = unlisted.into_iter().chain(&*ZONES).map(|zone| (zone.as_str(), zone.as_str())).collect();
     let is_zone_open = basics.time_zone == "UTC" && basics.postmaster.is_empty() && !visit.is_post;
-    let secret = |name, label, hint| Field { is_secret: true, ..Field::new(name, label, hint) }.needed().show(visit);
+    let secret = |field, label, hint| Field::secret(field, label, hint).needed().show(visit);
     let length = format!("at least {CONSOLE_CHARACTERS_MIN} characters");
     let postmaster = Field::new("postmaster", "Postmaster", "gets the mail for postmaster, such as it@corp.example");
     html! { form.stack method="post" action="/setup/basics" data-own-zone[is_zone_open] {
+        (crate::submissions::field())
         @if basics.needs_administrator { div.form {
             div.wide { (Field::new("user", "Your name", "to sign in with, such as anna@corp.example").needed().show(visit)) }
-            (secret("password", "New password", &length))
-            (secret("again", "The same again", ""))
+            (secret(SecretField::Password, "New password", &length))
+            (secret(SecretField::PasswordAgain, "The same again", ""))
         } }
         div.form {
             (Field { value: &basics.time_zone, choices: &zones, ..Field::new("time_zone", "Time zone", "") }.show(visit))
@@ -74,12 +76,12 @@ async fn checked_person(visit: &Visit) -> Result<Option<(String, String)>, Failu
         return Err(Failure::new(StatusCode::CONFLICT, "the first administrator exists already", cause));
     }
     let user = visit.params.needed("user")?;
-    let password = visit.typed_secret("password").unwrap_or_default();
+    let password = visit.typed_secret(SecretField::Password).unwrap_or_default();
     // The service checks this only after the person was created.
     if let Some(cause) = refusal_for_console(&user, &password) {
         return Err(Failure::invalid("this password cannot be used", cause));
     }
-    if visit.params.exact("again") != Some(&password) {
+    if visit.params.secret(SecretField::PasswordAgain) != Some(&password) {
         return Err(Failure::invalid("the two passwords differ", "type them again"));
     }
     invite(visit, user.clone(), true).await?;

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::period::{self, MINUTE, shown, written};
 use crate::failure::Failure;
+use crate::pasted::address_in;
 use crate::ui::command::Command;
 use crate::ui::parts::{answered, record_gaps};
 use crate::ui::text::moment;
@@ -75,7 +76,13 @@ impl Search {
     /// Without the field `since`, the period has `days` days.
     pub(super) fn of(visit: &Visit, text: &str, days: i64) -> Result<Self, Failure> {
         let params = &visit.params;
-        let address = |name| match params.text(name) {
+        // Several words are searched as in the top field: each in any field, and in any order.
+        let has_words = |name: &&str| params.text(name).contains([' ', '"']) && address_in(params.text(name)).is_none();
+        let in_words: Vec<&str> = ["recipient", "sender", "subject"].into_iter().filter(has_words).collect();
+        let texts = [text].into_iter().chain(in_words.iter().map(|name| params.text(name)));
+        let text = Vec::from_iter(texts.filter(|text| !text.is_empty())).join(" ");
+        let alone = |name| if in_words.contains(&name) { "" } else { params.text(name) };
+        let address = |name| match address_in(alone(name)).unwrap_or_else(|| alone(name)) {
             text if text.is_empty() || text.contains(['*', '<']) => text.to_owned(),
             text if text.rsplit_once('@').is_some_and(|(_, domain)| !domain.is_empty()) => text.to_owned(),
             part => format!("*{part}*"),
@@ -87,7 +94,7 @@ impl Search {
         let filter = LetterFilter {
             sender: address("sender"),
             recipient: address("recipient"),
-            subject: params.owned("subject"),
+            subject: alone("subject").to_owned(),
             client_ip,
             credential: params.owned("user"),
             connector: params.owned("connector"),
@@ -112,7 +119,7 @@ impl Search {
         let request = MessageTraceRequest {
             since_ms: Some(since.map_or(0, Timestamp::as_millisecond)),
             until_ms: until.map(Timestamp::as_millisecond),
-            text: text.to_owned(),
+            text,
             device,
             counted: params.owned("counted"),
             slower_than_ms: ms("slower-than")?,

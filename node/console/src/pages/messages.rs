@@ -161,15 +161,16 @@ fn list(visit: &Visit, search: &Search, found: &Found, shown: &str) -> Html {
     let is_passed_on = |name: &str| {
         ["status", "id", "list"].contains(&name) || resent.iter().any(|(own, value)| *own == name && !value.is_empty())
     };
-    let may_resend =
-        filter.status == "kept" && visit.params.iter().all(|(name, value)| value.is_empty() || is_passed_on(name));
+    let may_resend = filter.status == "kept"
+        && word.is_empty()
+        && visit.params.iter().all(|(name, value)| value.is_empty() || is_passed_on(name));
     let typed = ["text", "address", "subject", "session", "recipient", "sender"].map(|name| visit.params.text(name));
     html! {
         section.card aria-label="Results" {
             header {
                 h2 { (heading(search, found)) }
                 @if !rows.is_empty() { div.row {
-                    @if may_resend { (changes(visit, "", &[begin("Send all again", "/change/resend", &resent)])) }
+                    @if may_resend { (changes(visit, "", &[begin("Send all again", "/change/resend", &[&resent[..], &[("step", "review")]].concat())])) }
                     a href=(visit.params.with("/messages.csv", &[("id", ""), ("list", ""), ("before", "")])) { "CSV" }
                 } }
             }

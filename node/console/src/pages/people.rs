@@ -1,7 +1,8 @@
 //! Who may manage the cluster: people with their sign-ins, and the tokens of scripts.
 
-use maud::html;
+use maud::{Html, html};
 use posthouse_client::words::{Tone, logins, or_dash};
+use posthouse_policy::state::Task;
 use posthouse_proto::rpc;
 use posthouse_proto::v1;
 use posthouse_proto::words::{AccessRole, AccessState};
@@ -9,8 +10,8 @@ use posthouse_proto::words::{AccessRole, AccessState};
 use crate::failure::Failure;
 use crate::ui::command::Command;
 use crate::ui::list::{Cell, List};
-use crate::ui::parts::{begin, changes, head};
-use crate::ui::text::count;
+use crate::ui::parts::{Table, begin, changes, head};
+use crate::ui::text::{count, text, when};
 use crate::visit::{Answer, Page, Visit};
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
@@ -31,21 +32,38 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
         rows: all.iter().map(|person| row(visit, person, details(person))).collect(),
         empty: "There are none.",
     };
-    let admins =
-        all.iter().filter(|person| person.role() == AccessRole::Admin && person.state() == AccessState::Active).count()
-            as u64;
+    let admins = all.iter().filter(|person| person.role() == AccessRole::Admin && has_access(person)).count() as u64;
+    let join_tokens = if visit.may(Task::Administer) { join_tokens(visit).await? } else { Html::default() };
     let lead =
         format!("{} may change everything. A new role applies from the person's next click.", count(admins, "admin"));
     let content = |table| {
         html! {
             (head(visit, "People", &[begin("Invite a person", "/change/invite", &[])], &lead))
             (table)
+            (join_tokens)
             p { a href="/roles" { "What each role may do" } }
             p.muted { "A password has no second factor. For a second factor, let people sign in by OpenID Connect." }
             (Command::new("user list"))
         }
     };
     list.answer(visit, |table| Page::new("People", content(table)))
+}
+
+/// An invited person is active for the service, but has no way in before the invitation is used.
+fn has_access(person: &v1::Administrator) -> bool {
+    person.state() == AccessState::Active && !logins(person).is_empty()
+}
+
+/// Whoever has such a token can add a machine, and so get all rights.
+async fn join_tokens(visit: &Visit) -> Result<Html, Failure> {
+    let tokens = visit.ask(rpc::ListJoinTokens, &v1::ListRequest::default()).await?.tokens;
+    let row = |token: &v1::JoinToken| {
+        html! {
+            th scope="row" { (token.id) } td { (text(&token.created_by)) } td { (token.uses_left) } td { (when(&token.expires_at)) }
+        }
+    };
+    let table = Table::new("Join tokens", &["Id", "Made by", "Uses left", "Ends"], tokens.iter().map(row));
+    Ok(html! { @if !tokens.is_empty() { (table) (Command::new("cluster join-token list")) } })
 }
 
 pub(crate) async fn tokens(visit: &Visit) -> Result<Answer, Failure> {
@@ -77,13 +95,17 @@ fn row(visit: &Visit, person: &v1::Administrator, [first, second]: [Cell; 2]) ->
         begin(label, "/change/user", &switched),
         begin("Remove", "/change/remove-user", &switched[..1]),
     ];
-    if person.has_password && person.state() == AccessState::Active {
+    if (person.has_password || !has_access(person)) && person.state() == AccessState::Active {
         buttons.insert(1, begin("New password", "/change/invite", &invited));
     }
     vec![
         Cell::text(&person.name),
         Cell::text(&person.role).noted(&person.certificate),
-        Cell::badge(if person.state() == AccessState::Active { Tone::Good } else { Tone::Warning }, &person.state),
+        match person.state() {
+            _ if has_access(person) => Cell::badge(Tone::Good, &person.state),
+            AccessState::Active => Cell::badge(Tone::Warning, "has no password"),
+            _ => Cell::badge(Tone::Warning, &person.state),
+        },
         first,
         second,
         Cell::time(&person.expires_at),

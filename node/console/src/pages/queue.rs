@@ -111,17 +111,21 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
 
 fn verdict(shape: &QueueShapeReply, queued: u64, held: u64) -> Html {
     let verb = |number: u64| if number == 1 { "waits" } else { "wait" };
+    let largest = shape.rows.iter().min_by_key(|row| std::cmp::Reverse(row.total));
     match shape.rows.iter().find(|row| !row.last_error.is_empty()) {
-        Some(row) => answer(
+        Some(failing) => answer(
             Tone::Warning,
             &format!(
                 "{} {}{} for {}.",
                 messages(queued),
                 verb(queued),
                 if shape.rows.len() > 1 { ", most" } else { "" },
-                row.key
+                largest.unwrap_or(failing).key
             ),
-            &hop_error(&row.last_error),
+            &match largest.is_some_and(|largest| largest.key != failing.key) {
+                true => format!("For {}: {}", failing.key, hop_error(&failing.last_error)),
+                false => hop_error(&failing.last_error),
+            },
         ),
         None if held > 0 => answer(
             Tone::Warning,
@@ -158,7 +162,9 @@ fn domains(visit: &Visit, shape: &QueueShapeReply) -> Html {
     let foot = is_part.then(
         || html! { "The largest domains among the oldest " (messages(shape.letters)) ". The command counts all." },
     );
-    html! { (Table { foot, ..Table::new("By domain", &["Domain", "Messages", "Oldest", "Last error", "_Changes"], shape.rows.iter().take(ROWS as usize).map(row)) }) }
+    let control =
+        Some(changes(visit, "", &[begin("Retry all", "/change/queue", &[("verb", "retry"), ("all", "true")])]));
+    html! { (Table { foot, control, ..Table::new("By domain", &["Domain", "Messages", "Oldest", "Last error", "_Changes"], shape.rows.iter().take(ROWS as usize).map(row)) }) }
 }
 
 fn changes_of(visit: &Visit, selection: &Selection<'_>) -> Html {

@@ -14,6 +14,7 @@ pub(crate) use super::setting_words::title;
 use super::setting_words::{hint, label};
 use super::text::{capital, text};
 use crate::failure::Failure;
+use crate::params::{AT_FIRST, SecretField};
 use crate::visit::Visit;
 
 /// The choice that stands for an empty list.
@@ -31,7 +32,8 @@ pub(crate) struct Field<'a> {
     pub(crate) choices: &'a [(&'a str, &'a str)],
     pub(crate) is_needed: bool,
     pub(crate) has_lines: bool,
-    pub(crate) is_secret: bool,
+    /// Set by [`Self::secret`].
+    pub(crate) secret: Option<SecretField>,
 }
 
 impl<'a> Field<'a> {
@@ -39,12 +41,21 @@ impl<'a> Field<'a> {
         Self { name, label, hint, ..Self::default() }
     }
 
+    /// In a change it keeps what was typed, or a way back to the form would drop the secret unnoticed.
+    pub(crate) fn secret(field: SecretField, label: &'a str, hint: &'a str) -> Self {
+        Self { secret: Some(field), ..Self::new(field.name(), label, hint) }
+    }
+
     pub(crate) fn needed(self) -> Self {
         Self { is_needed: true, ..self }
     }
 
     pub(crate) fn show(&self, visit: &Visit) -> Html {
-        let (name, value) = (self.name, visit.params.exact(self.name).unwrap_or(self.value));
+        // Other pages can have several forms, and one form must not get the password of another.
+        let is_in_change = visit.path.starts_with("/change/");
+        let typed_secret = if is_in_change { self.secret.and_then(|field| visit.typed_secret(field)) } else { None };
+        let name = self.name;
+        let value = typed_secret.as_deref().or_else(|| visit.params.exact(name)).unwrap_or(self.value);
         // Several forms of one page can have a field of the same name.
         let hint = (!self.hint.is_empty() && !self.hint.eq_ignore_ascii_case(self.label))
             .then(|| format!("hint-{:08x}", xxh3_64(format!("{name} {}", self.hint).as_bytes()) >> 32));
@@ -59,13 +70,14 @@ impl<'a> Field<'a> {
                         }
                     } @else if self.has_lines {
                         textarea name=(name) aria-describedby=[&hint] required[self.is_needed] spellcheck="false" { (value) }
-                    } @else if self.is_secret {
-                        input type="password" name=(name) aria-describedby=[&hint] required[self.is_needed] autocomplete="new-password";
+                    } @else if self.secret.is_some() {
+                        input type="password" name=(name) value=[&typed_secret] aria-describedby=[&hint] required[self.is_needed] autocomplete="new-password";
                     } @else {
                         input name=(name) value=(value) aria-describedby=[&hint] required[self.is_needed] autocomplete="off" spellcheck="false";
                     }
                 }
                 @if let Some(id) = &hint { p.hint id=(id) { (capital(self.hint)) } }
+                @if self.secret.is_none() { (at_first(visit, name, &[self.value])) }
             }
         }
     }
@@ -76,9 +88,14 @@ pub(crate) fn hidden(visit: &Visit, name: &str, usual: &str) -> Html {
     html! { input type="hidden" name=(name) value=(visit.params.or(name, usual)); }
 }
 
-/// Ties a review to this revision of an object that the history does not keep.
-pub(crate) fn reviewed_revision(visit: &Visit, revision: u64) -> Html {
-    html! { @if visit.params.exact("if_revision").is_none() { (hidden(visit, "if_revision", &revision.to_string())) } }
+/// Ties an edit to the revision of the object that its form shows.
+pub(crate) fn shown_revision(revision: u64) -> Html {
+    html! { input type="hidden" name="if_revision" value=(revision); }
+}
+
+/// In the form of an edit, what the control `name` sends if nobody touches it.
+fn at_first(visit: &Visit, name: &str, values: &[&str]) -> Html {
+    html! { @if visit.is_edit { input type="hidden" name={ (AT_FIRST) (name) } value=(values.join("\n")); } }
 }
 
 /// Passes on that a change began in the setup, to which its result leads back.
@@ -111,23 +128,26 @@ fn tick_with(visit: &Visit, name: &str, label: &Html, [on, off]: [&str; 2], is_o
     html! {
         label.choice { input type="checkbox" name=(name) value=(on) checked[visit.params.exact(name).map_or(is_on, |sent| sent == on)]; (label) }
         input type="hidden" name=(name) value=(off);
+        (at_first(visit, name, &[on, off][usize::from(!is_on)..]))
     }
 }
 
 /// A box for each of these values and labels.
 pub(crate) fn ticks(visit: &Visit, name: &str, choices: &[(&str, String)], present: &[&str]) -> Html {
     let sent = visit.params.ticked(name);
+    let ticked_at_first = choices.iter().map(|(value, _)| *value).filter(|value| present.contains(value));
     html! {
         @for (value, label) in choices {
             label.choice { input type="checkbox" name=(name) value=(value) checked[sent.as_deref().unwrap_or(present).contains(value)]; span { (text(label)) } }
         }
         input type="hidden" name=(name) value="";
+        (at_first(visit, name, &Vec::from_iter(ticked_at_first.chain([""]))))
     }
 }
 
 /// One of several choices, of which `present` is chosen at first.
 pub(crate) fn radio(visit: &Visit, [name, value, present]: [&str; 3], label: impl maud::ToHtml, hint: &str) -> Html {
-    html! { label.choice { input type="radio" name=(name) value=(value) checked[visit.params.or(name, present) == value]; (choice(label, hint)) } }
+    html! { label.choice { input type="radio" name=(name) value=(value) checked[visit.params.or(name, present) == value]; (choice(label, hint)) @if value == present { (at_first(visit, name, &[present])) } } }
 }
 
 fn choice(label: impl maud::ToHtml, hint: &str) -> Html {

@@ -50,6 +50,9 @@ pub(crate) fn framed(visit: &Visit, section: Option<Section>, refused: u64, setu
             }
             main #main {
                 div #stale hidden { (answer(Tone::Warning, "This page is out of date.", "The node does not answer, or your session has ended. Load the page again.")) }
+                @if page.source.is_some() {
+                    div #held-back hidden { (answer(Tone::Warning, "This page is out of date.", "It is not updated while you type, select text or have a command open.")) }
+                }
                 @if !visitor.has_leader {
                     (answer(Tone::Warning, &format!("{} reaches no leader.", visitor.node), "You can read, but what you see may be old. Changes and new sign-ins wait until most nodes are back."))
                 }

@@ -1,5 +1,7 @@
 //! The results of a test that each node has run.
 
+use std::collections::BTreeSet;
+
 use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1;
@@ -12,10 +14,28 @@ use crate::visit::{Page, Visit};
 /// Whether the test has passed. That needs a result of every node.
 pub(crate) fn verdict(reply: &v1::TestReply, passed: &str) -> Html {
     match reply.results.iter().find(|result| !result.ok) {
-        Some(failed) => answer(Tone::Bad, &format!("The test failed on {}.", failed.node), &sentence(&failed.detail)),
+        Some(first) => {
+            let failed = reply.results.iter().filter(|result| !result.ok);
+            let nodes = Vec::from_iter(failed.map(|result| result.node.as_str()).collect::<BTreeSet<_>>());
+            answer(Tone::Bad, &format!("The test failed on {}.", nodes.join(", ")), &sentence(&first.detail))
+        }
         None if reply.results.is_empty() => answer(Tone::Warning, "Nothing was tested.", ""),
         None if reply.unreachable.is_empty() => answer(Tone::Good, passed, ""),
         None => gap(&reply.unreachable, "The test passed on the other nodes."),
+    }
+}
+
+/// What becomes of messages on a route whose test has failed.
+pub(crate) fn fate_of_mail(reply: &v1::TestReply) -> &'static str {
+    let has_other_host =
+        |failed: &v1::TestResult| reply.results.iter().any(|other| other.ok && other.node == failed.node);
+    let mut failures = reply.results.iter().filter(|result| !result.ok);
+    if failures.clone().any(|failed| failed.is_returned) {
+        "The cluster would accept this change, but such messages would fail, also those that wait now."
+    } else if failures.all(has_other_host) {
+        "Messages would take the smart hosts that have passed."
+    } else {
+        "The cluster would accept this change, but messages would wait."
     }
 }
 

@@ -95,7 +95,8 @@ fn plain_choices_change_only_their_settings(site: &Site) {
         site.edit("apply", choices).has(200, &["is changed"]);
         assert_eq!(stored(setting), expected, "{choices:?}");
     }
-    site.admin.get("/change/edit-connector?name=hall").has(200, &["Custom"]);
+    let form = untouched(&site.admin.get("/change/edit-connector?name=hall"));
+    assert!(borrowed(&form).contains(&("relay", "internal")), "{form:?}");
     site.edit("apply", &[("max_message_size", "1MB"), ("set.max_message_size", "2MB")]).has(400, &["changed twice"]);
     let csv = site.admin.get("/connectors?csv=connectors.csv&find=submissions").body;
     assert!(csv.contains(",465,always,"), "{csv}");
@@ -151,7 +152,7 @@ fn a_list_is_searched_sorted_and_exported(site: &Site) {
     let edit =
         |to| site.admin.post("/change/edit-alias", &[vec![("step", "apply"), ("to", to)], borrowed(&form)].concat());
     edit("discard").has(200, &["is saved", "--discard"]);
-    edit("reject").has(409, &["PH-REV-001"]);
+    edit("reject").has(409, &["Another person has changed this"]);
     site.confirm("/change/remove-alias?pattern=user10", "would accept").has(200, &["is removed"]);
     assert_eq!(rows("find=user10"), [""; 0]);
 }

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
-use posthouse_tests::clients::visitor::{Page, Visitor, password};
+use posthouse_tests::clients::visitor::{Page, Visitor, by_review, password};
 use posthouse_tests::cluster::START;
 use posthouse_tests::scratch::spare_ballast;
 use posthouse_tests::{Ctl, Proc, Scratch, binary, claims, free_port, needs, until};
@@ -112,7 +112,8 @@ impl Site {
         admin.origin = format!("https://{NAME}:{}", self.console_port);
         admin.cookies.clone_from(&self.admin.cookies);
         let resolve = format!("{NAME}:{}:{VIRTUAL_IP}", self.console_port);
-        admin.post_with(path, fields, &["--resolve", &resolve, "-H", "Sec-Fetch-Site: same-origin"])
+        let options = ["--resolve", &resolve, "-H", "Sec-Fetch-Site: same-origin"];
+        by_review(path, fields, |fields, _| admin.post_with(path, fields, &options))
     }
 
     /// A page at the virtual IP, after the browser's warning that the imported certificate lacks that address.

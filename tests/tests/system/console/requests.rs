@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use posthouse_tests::clients::visitor::{CONSOLE, Visitor, password};
+use posthouse_tests::clients::visitor::{CONSOLE, Visitor, by_review, password};
 use posthouse_tests::cluster::START;
 use posthouse_tests::{TestCluster, Wire, claims, needs, repository, until};
 use rustix::process::Signal;
@@ -55,7 +55,8 @@ fn only_its_own_pages_send_forms(Site { cluster, admin }: &Site) {
             .has(403, &[]);
     }
     assert!(!cluster.ctl.ok(&["domain", "list"]).contains("new.example"));
-    admin.post_with("/change/add-domain", &DOMAIN, &["-H", &own]).has(200, &["new.example is an accepted domain"]);
+    by_review("/change/add-domain", &DOMAIN, |fields, _| admin.post_with("/change/add-domain", fields, &["-H", &own]))
+        .has(200, &["new.example is an accepted domain"]);
 }
 
 fn only_its_own_names_get_pages(Site { cluster, admin }: &Site) {

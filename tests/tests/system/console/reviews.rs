@@ -181,7 +181,7 @@ fn only_reviewed_failures_are_sent_again(site: &Site) {
     site.scan(OUTSIDE, "a@closed.example");
     site.scan(OUTSIDE, "b@closed.example");
     let reviewed = site.ids(kept, 2);
-    let review = site.admin.get("/change/resend?recipient=closed.example");
+    let review = site.admin.get("/change/resend?recipient=closed.example&step=review");
     review.has(200, &["This concerns 2 messages"]);
     site.scan(OUTSIDE, "c@closed.example");
     site.ids(kept, 3);

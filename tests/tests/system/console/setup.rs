@@ -141,7 +141,9 @@ fn all_mail_changes_the_route_in_use(site: &Site) {
     site.microsoft(&site.admin, "apply", &[("seen", "1")]).has(409, &["after you opened this form"]);
     let review = site.microsoft(&site.admin, "review", &[("name", "m365")]);
     let command = review.has(200, &["All 3 nodes passed", "Change route default"]).commands().remove(0);
-    site.microsoft(&site.admin, "apply", &[("mailbox.secret", "untested")]).has(200, &["is changed"]);
+    site.provider.behave(Manners { refusal: Some("535 5.7.3 Wrong"), ..Manners::default() });
+    site.microsoft(&site.admin, "apply", &[("mailbox.secret", "wrong")]).has(200, &["is changed"]);
+    site.provider.behave(Manners::default());
     assert_eq!(site.state("route"), "open");
 
     // The printed command saves what the review has tested.
@@ -174,7 +176,7 @@ fn a_stored_secret_stays_with_its_host(site: &Site) {
 
     let unchecked =
         [("name", "default"), ("set.tls", "required"), ("tls_ca", ""), ("secret", SECRET), ("step", "review")];
-    site.admin.post("/change/edit-route", &unchecked).has(200, &["Relaying was not tried"]);
+    site.admin.post("/change/edit-route", &unchecked).has(200, &["The test failed on n1, n2, n3"]);
 
     let mistyped = [("name", "default"), ("secret", "another"), ("try", "a@b@partner.example"), ("step", "review")];
     site.admin.post("/change/edit-route", &mistyped).has(200, &["The change is not tested", "a@b@partner.example"]);

@@ -149,24 +149,7 @@ pub(super) fn last_change(ctl: &Ctl) -> u64 {
 
 /// The fields that a browser sends with a form in which nothing was touched.
 pub(crate) fn untouched(page: &Page) -> Vec<(String, String)> {
-    let controls = page.all("(?s)(<input [^>]*name=\"[^>]*>|<select .*?</select>|<textarea .*?</textarea>)");
-    let field = |control: &String| {
-        let part = |from: &str, to: &str| Some(control.split_once(from)?.1.split_once(to)?.0.to_owned());
-        let value = match &control[1..6] {
-            "input" => part(" value=\"", "\""),
-            "texta" => part(">", "</textarea>"),
-            _ => match control.split_once("\" selected") {
-                Some((before, _)) => before.rsplit('"').next().map(str::to_owned),
-                None => part("<option value=\"", "\""),
-            },
-        };
-        (part(" name=\"", "\"").unwrap(), value.unwrap_or_default())
-    };
-    let is_sent = |control: &&String| {
-        control.contains(" checked")
-            || !["type=\"checkbox\"", "type=\"radio\""].iter().any(|kind| control.contains(kind))
-    };
-    controls.iter().filter(is_sent).map(field).filter(|(name, _)| name != "q").collect()
+    page.untouched()
 }
 
 pub(crate) fn borrowed(fields: &[(String, String)]) -> Vec<(&str, &str)> {

@@ -148,7 +148,9 @@ fn the_guard_covers_an_import(site: &Site) {
     review.has(422, &["Override the open-relay guard"]);
     site.confirm(IMPORT, &review, &[]).has(422, &["PH-ALLOW-007"]);
     assert_eq!(last_change(ctl), before, "not even the domain is added");
-    site.confirm(IMPORT, &review, &[("accept_risk", "on"), ("reason", "Moving in")]).has(200, &["is imported"]);
+    let overridden = [("accept_risk", "on"), ("reason", "Moving in"), ("step", "review")];
+    let review = site.confirm(IMPORT, &review, &overridden);
+    site.confirm(IMPORT, &review, &overridden[..2]).has(200, &["is imported"]);
     ctl.says("history list --limit 1", 0, &["anna", "Moving in"]);
     ctl.ok(&["history", "undo", "last", "--yes"]);
 }
@@ -231,12 +233,13 @@ fn devices_get_the_imported_certificate(site: &Site) {
     assert!(!list.has(200, &["smtp.corp.example", "<img>"]).body.contains("<img"));
     assert!(site.admin.get("/certificates?csv=certificates.csv").body.contains("smtp.corp.example"));
 
+    let review = site.review_certificate("one.pfx", "Größe12");
     site.certificate("other", "*.branch.example");
     for (names, done) in [("two.pem two.key", "default is imported"), ("other.pfx", "branch-example is imported")] {
         site.confirm(CERTIFICATE, &site.review_certificate(names, "Größe12"), &[]).has(200, &[done]);
         assert!(site.serves("two"));
     }
-    site.confirm(CERTIFICATE, &review, &[]).has(409, &["has changed"]);
+    site.confirm(CERTIFICATE, &review, &[]).has(409, &["differs from its review"]);
     site.admin.post("/change/delete-certificate", &[("step", "apply"), ("name", "branch-example")]).has(200, &[]);
     assert!(!site.cluster.ctl.says("tls list", 0, &["console"]).contains("branch"));
 }

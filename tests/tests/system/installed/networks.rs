@@ -205,7 +205,10 @@ fn the_console_adds_and_removes_an_address(site: &Site) {
     let review = send("/change/add-virtual-ip", "step=review&address=10.20.0.2");
     assert!(review.contains("10.20.0.2 is in use"), "{review}");
     for (change, expected) in [("add", 1), ("remove", 0)] {
-        let result = send(&format!("/change/{change}-virtual-ip"), "step=apply&address=10.20.0.40");
+        let path = format!("/change/{change}-virtual-ip");
+        let review = send(&path, "step=review&address=10.20.0.40");
+        let reviewed = review.split_once("name=\"reviewed\" value=\"").unwrap().1.split('"').next().unwrap();
+        let result = send(&path, &format!("step=apply&reviewed={}", reviewed.replace('+', "%2B")));
         let holders = site.machines().filter(|machine| site.lab.has(&machine.name, Ipv4Addr::new(10, 20, 0, 40)));
         assert_eq!(holders.count(), expected, "{result}");
     }

@@ -4,7 +4,6 @@ mod review;
 
 use std::collections::BTreeSet;
 
-use http::StatusCode;
 use maud::html;
 use posthouse_import::configuration::cluster::{Cluster, objects_of};
 use posthouse_import::configuration::field;
@@ -18,7 +17,6 @@ use posthouse_policy::state::HISTORY_OBJECTS_PER_CHANGE_MAX;
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, ListRequest, WriteOptions};
 use posthouse_runtime::shutdown::run_blocking;
-use xxhash_rust::xxh3::xxh3_64;
 
 use self::review::{LeftOut, Review};
 use super::call::Call;
@@ -52,21 +50,15 @@ pub(super) async fn plan(visit: &Visit) -> Result<Plan, Failure> {
     let prefer = visit.params.text("prefer").split_terminator(',').map(str::to_owned).collect();
     let export = upload::export(&uploads(visit)?, prefer).await?;
     let (listed, write) = (listed(visit, &export).await?, WriteOptions { if_revision: None, ..write_options(visit)? });
-    let (plan, digest) = run_blocking(move || compare(export, listed, write)).await?;
-    if visit.params.text("step") == "apply" && visit.params.text("reviewed_plan") != digest {
-        let cause = "the cluster or your choice has changed since; nothing was imported, so choose the files again";
-        return Err(Failure::new(StatusCode::CONFLICT, "the import differs from its review", cause));
-    }
-    Ok(plan)
+    run_blocking(move || compare(export, listed, write)).await
 }
 
-/// The change, and a digest of its differences.
-fn compare(mut export: UploadedExport, listed: Listed, write: WriteOptions) -> Result<(Plan, String), Failure> {
+fn compare(mut export: UploadedExport, listed: Listed, write: WriteOptions) -> Result<Plan, Failure> {
     let (mut objects, cluster) = (export.take_objects(), Cluster { objects: objects_of(listed), ..Cluster::default() });
     let left_out = leave_out_routes(&mut objects, &cluster.objects);
     let planned =
         planner::plan(&objects, &BTreeSet::new(), &cluster, &Options { prune: false, write }, &mut NoSecrets)?;
-    let digest = xxh3_64(format!("{:?}", planned.objects).as_bytes()).to_string();
+    let basis = format!("{:?}", planned.objects);
     let review = Review { export: &export, objects: &objects, planned: &planned.objects, left_out };
     let (product, words) = (
         export.summary.product.name(),
@@ -84,15 +76,15 @@ fn compare(mut export: UploadedExport, listed: Listed, write: WriteOptions) -> R
     let parts =
         |one: &Planned| one.differences.iter().filter(|part| part.range.is_some() || one.id.0.map().is_some()).count();
     let is_large = planned.objects.iter().map(|one| 1 + parts(one)).sum::<usize>() > HISTORY_OBJECTS_PER_CHANGE_MAX;
-    let plan = Plan {
+    Ok(Plan {
         undo: if is_large { Undo::Impossible("This is too large to be undone.") } else { Undo::History },
         verdict: Some(review.verdict()),
-        details: html! { (review.details()) input type="hidden" name="reviewed_plan" value=(digest); },
+        details: review.details(),
+        basis,
         sequel: Sequel::Remainder(review.remainder()),
         first_command: Some(import.option("prefer", &export.prefer.join(",")).option("out", DIRECTORY)),
         ..Plan::new(title, done, apply, call, "/connectors")
-    };
-    Ok((plan, digest))
+    })
 }
 
 /// Removes the routes that need a password, and those that would replace a route of the cluster: the setup asks where

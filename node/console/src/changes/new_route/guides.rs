@@ -5,6 +5,7 @@ use posthouse_policy::route::{PRESETS, PresetLogin};
 use posthouse_proto::v1;
 
 use super::wanted::chosen;
+use crate::params::SecretField;
 use crate::ui::forms::{Field, authorities_field, radio, tick};
 use crate::ui::next_hop::{HOSTS_HINT, TLS};
 use crate::ui::parts::script;
@@ -123,7 +124,7 @@ impl Guide<'_> {
         let fields = html! { div.fields {
             (self.field(&format!("{way}.client_id"), "Application (client) ID", ""))
             @if way == "mailbox" { (self.field("mailbox.object_id", "Object ID", "from Enterprise applications, not from App registrations")) }
-            (self.secret(&format!("{way}.secret"), "Client secret", "Its Value, not its Secret ID"))
+            (self.secret(super::wanted::secret_of(way), "Client secret", "Its Value, not its Secret ID"))
             label { "The secret ends on" input type="date" name=(ends) value=(self.visit.params.text(&ends)); span.hint { "You are warned 30 days before" } }
         } };
         (
@@ -193,8 +194,10 @@ impl Guide<'_> {
     }
 
     fn gmail(&self) -> Vec<Step> {
-        let key =
-            Field { has_lines: true, ..Field::new("mailbox.secret", "The key", "the whole text of the JSON file") };
+        let key = Field {
+            has_lines: true,
+            ..Field::secret(SecretField::OfMailbox, "The key", "the whole text of the JSON file")
+        };
         vec![
             (
                 "Choose the mailbox that sends",
@@ -229,7 +232,7 @@ impl Guide<'_> {
             (
                 "Log in, if it asks for that",
                 "Without a login, it must allow the addresses of the nodes.",
-                html! { div.fields { (self.field("user", "User name", "")) (self.secret("password", "Password", "")) } },
+                html! { div.fields { (self.field("user", "User name", "")) (self.secret(SecretField::Password, "Password", "")) } },
             ),
         ]
     }
@@ -253,12 +256,8 @@ impl Guide<'_> {
         Field::new(name, label, hint).show(self.visit)
     }
 
-    /// It keeps what was typed, because Test shows the form again before anything is stored.
-    fn secret(&self, name: &str, label: &str, hint: &str) -> Html {
-        html! { label {
-            (label) input type="password" name=(name) value=[self.visit.typed_secret(name)] autocomplete="new-password";
-            @if !hint.is_empty() { span.hint { (hint) } }
-        } }
+    fn secret(&self, field: SecretField, label: &str, hint: &str) -> Html {
+        Field::secret(field, label, hint).show(self.visit)
     }
 
     fn tenant(&self, way: &str) -> Html {

@@ -22,6 +22,7 @@ use crate::ui::forms::{Field, from_setup, radio, ticks};
 use crate::ui::next_hop::{PROVIDERS, destination};
 use crate::ui::parts::{answer, check, problem};
 
+use crate::ui::tested;
 use crate::ui::text::sentence;
 use crate::visit::Visit;
 
@@ -97,7 +98,8 @@ pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
 
 /// The address with which the test of a smart host goes on to `RCPT`.
 pub(super) fn recipient_field(visit: &Visit) -> Html {
-    Field::new("try", "Recipient for the test", "shows whether the next hop relays; it gets no message").show(visit)
+    Field::new("try", "Recipient for the test", "it gets no message; empty: the postmaster of the route’s domain")
+        .show(visit)
 }
 
 /// The choice of the mail that the route gets.
@@ -160,9 +162,7 @@ pub(super) async fn plan(visit: &Visit) -> Result<Plan, Failure> {
 
 fn review_verdict(visit: &Visit, trial: &Trial) -> Html {
     match trial.failure() {
-        Some(_) => {
-            answer(Tone::Bad, "The test failed.", "The cluster would accept this change, but messages would wait.")
-        }
+        Some(_) => answer(Tone::Bad, "The test failed.", tested::fate_of_mail(&trial.reply)),
         None => trial.verdict(visit),
     }
 }

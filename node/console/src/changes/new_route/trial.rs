@@ -9,6 +9,7 @@ use posthouse_proto::words::TestStage;
 
 use super::wanted::chosen;
 use crate::failure::Failure;
+use crate::pages::sending::routes::example;
 use crate::ui::next_hop::stages;
 use crate::ui::parts::{answer, answered, check, class, gap, mark, shape};
 use crate::ui::text::{sentence, text};
@@ -16,15 +17,16 @@ use crate::visit::Visit;
 
 pub(super) struct Trial {
     route: v1::Route,
-    reply: v1::TestReply,
+    pub(super) reply: v1::TestReply,
 }
 
 impl Trial {
     pub(super) async fn run(visit: &Visit, put: &v1::PutRouteRequest) -> Result<Self, Failure> {
-        let request =
-            v1::TestChangeRequest { route: Some(put.clone()), domain: visit.params.owned("try"), ..Default::default() };
-        let reply = visit.send(rpc::TestChange, &request).await?;
         let mut route = put.route.clone().unwrap_or_default();
+        let usual = if route.mx() { String::new() } else { example(&route.address_spaces) };
+        let domain = visit.params.or("try", &usual).to_owned();
+        let request = v1::TestChangeRequest { route: Some(put.clone()), domain, ..Default::default() };
+        let reply = visit.send(rpc::TestChange, &request).await?;
         // The node may have found another host in the DNS.
         let found = reply.results.iter().map(|result| result.server.clone()).find(|server| !server.is_empty());
         route.smart_hosts = Some(v1::StringList { values: Vec::from_iter(found) });
@@ -70,7 +72,7 @@ impl Trial {
                 "Set fqdn in each node file to a full host name in your domain.".to_owned()
             }
             (Some(1), "other") if failed_at == "tls" => {
-                "Check step 1. For a server without a trusted certificate, choose a weaker encryption there.".to_owned()
+                "Check step 1. If your own CA has signed the server’s certificate, enter that CA there.".to_owned()
             }
             (Some(2), "google") => "Check steps 2 and 3.".to_owned(),
             (Some(step), _) => format!("Check step {step}."),

@@ -12,6 +12,7 @@ use posthouse_proto::v1::{PutRouteRequest, Route, StringList};
 use serde_json::{Map, Value};
 
 use crate::failure::Failure;
+use crate::params::SecretField;
 use crate::ui::command::Command;
 use crate::ui::forms::{editable, json, sent_authorities, text_of, title};
 use crate::visit::Visit;
@@ -49,6 +50,11 @@ pub(super) fn chosen(visit: &Visit) -> (&'static str, &'static str) {
         ("direct", _) => ("direct", ""),
         _ => ("other", ""),
     }
+}
+
+/// The field for the client secret or key of a way.
+pub(super) fn secret_of(way: &str) -> SecretField {
+    if way == "hve" { SecretField::OfHighVolumeEmail } else { SecretField::OfMailbox }
 }
 
 /// The route that now gets the mail for exactly these domains and connectors.
@@ -194,9 +200,9 @@ impl Typed {
             ("connector", _) => vec![("tls_certificate_name", text("certificate")), ("fqdn", text("fqdn"))],
             ("", None) if provider == "other" && typed.hosts.is_empty() => return Err(missing("the smart host")),
             ("", preset) => {
-                typed.secrets.password = visit.typed_secret("password");
+                typed.secrets.password = visit.typed_secret(SecretField::Password);
                 if let Some(preset) = preset {
-                    needed("password", "the password")?;
+                    typed.secrets.password.as_ref().ok_or_else(|| missing("the password"))?;
                     if preset.auth_user.is_empty() {
                         needed("user", "the user name")?;
                     }
@@ -211,7 +217,7 @@ impl Typed {
                 let client_id =
                     if provider == "microsoft" { needed("client_id", "the application's ID")? } else { String::new() };
                 typed.secrets.oauth =
-                    Some(visit.typed_secret(&field("secret")).ok_or_else(|| missing("the secret or key"))?);
+                    Some(visit.typed_secret(secret_of(way)).ok_or_else(|| missing("the secret or key"))?);
                 vec![
                     ("rewrite_from", if text("rewrites") == "true" { user.clone() } else { String::new() }),
                     ("auth_user", user),

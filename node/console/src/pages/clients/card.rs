@@ -71,6 +71,15 @@ fn senders_of_login(login: &v1::Credential, connector: &Connector) -> Option<Str
     }
 }
 
+/// When the last range of the connector that contains the address ends; empty if one has no end.
+async fn end_of_range(visit: &Visit, connector: &str, address: &str) -> Result<String, Failure> {
+    let (connector, containing) = (connector.to_owned(), address.to_owned());
+    let request = v1::ListAllowlistEntriesRequest { connector, containing, ..Default::default() };
+    let entries = visit.ask(rpc::ListAllowlistEntries, &request).await?.entries;
+    let ends = entries.iter().map(v1::AllowlistEntry::expires_at);
+    Ok(ends.max_by_key(|end| (end.is_empty(), *end)).unwrap_or_default().to_owned())
+}
+
 async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Result<Html, Failure> {
     let login = async { if user.is_empty() { Ok(None) } else { visit.login(user).await.map(Some) } };
     let seen = v1::ListDevicesRequest { client_ip: address.to_owned(), text: user.to_owned(), ..Default::default() };
@@ -129,6 +138,7 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
         Some(login) => senders_of_login(login, connector),
         None => anonymous_senders(connector),
     };
+    let ends = if login.is_none() { end_of_range(visit, &connector.name, address).await? } else { String::new() };
     let sent = seen
         .devices
         .iter()
@@ -140,6 +150,9 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
             div {
                 div.row { h2 { "Type this into " (text(if user.is_empty() { address } else { "the device" })) } button.end type="button" data-print hidden { "Print" } }
                 (server.warning())
+                @if login.as_ref().is_some_and(|login| login.enabled == Some(false)) {
+                    (answer(Tone::Bad, "This login is disabled.", "A device with it is refused."))
+                }
                 dl.sheet {
                     dt { "SMTP server" } dd { (server) }
                     dt { "Port" } dd { strong #port { (server.port) } }
@@ -156,6 +169,7 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
                     }
                     dt { "Sender address" } dd { (text(senders.as_deref().unwrap_or("Any"))) }
                     @if login.is_none() { dt { "Recipients" } dd { @if connector.relay() == RelayScope::External { "Any" } @else { "Only in the accepted domains" } } }
+                    @if !ends.is_empty() { dt { "Allowed until" } dd { (moment(&ends)) } }
                     dt { "Largest message" } dd { (size(connector.max_message_size.unwrap_or_default())) ", of which attachments can be about 70 %" }
                     @if encryption != "None" && let Some(certificate) = server.certificate {
                         dt { "Certificate" }

@@ -24,6 +24,9 @@ pub(crate) fn who_may(connector: &Connector) -> String {
         [one] => format!("Clients at {one}"),
         _ => format!("Clients in {}", count(connector.range_count, "range")),
     };
+    if !connector.enabled() {
+        return format!("It is disabled. {who} get the connector with the next wider range.");
+    }
     let what = match (relay_word(connector), auth_word(connector)) {
         ("external", "required") => "send to anyone after a login",
         (_, "required") => "send after a login",
@@ -133,6 +136,8 @@ pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
         ),
     )?;
     let (named, object) = ([("name", name.as_str())], json(&connector));
+    let (switch, is_enabled) = if connector.enabled() { ("Disable", "false") } else { ("Enable", "true") };
+    let switched = [named[0], ("set.enabled", is_enabled), ("step", "review")];
     let changed = editable::<ReceiveConnector>().filter(|setting| !setting.is_default(&object[setting.name]));
     let last = ranges.entries.last().filter(|_| ranges.more);
     let table = Table {
@@ -152,10 +157,10 @@ pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
             h1 { "Connector " (text(&name)) } @let (tone, word) = state(&connector); (badge(tone, word))
             div.row.end {
                 a.button href=(url("/history", &[("object", &format!("connector/{name}"))])) { "Its history" }
-                (changes(visit, "", &[begin("Edit", "/change/edit-connector", &named), begin("Delete", "/change/delete-connector", &named)]))
+                (changes(visit, "", &[begin("Edit", "/change/edit-connector", &named), begin(switch, "/change/edit-connector", &switched), begin("Delete", "/change/delete-connector", &named)]))
             }
         }
-        (answer(if connector.enabled() { Tone::Good } else { Tone::Warning }, &who_may(&connector), if connector.enabled() { connector.comment() } else { "It is disabled, so other connectors get these clients." }))
+        (answer(if connector.enabled() { Tone::Good } else { Tone::Warning }, &who_may(&connector), connector.comment()))
         @for warning in &connector.warnings { (answer(Tone::Warning, &sentence(warning), "")) }
         @if lint.found > 0 { p.muted { (count(lint.found, "range")) " should get a second look. The list marks them." } }
         section.card.detail aria-label="Settings" { div {

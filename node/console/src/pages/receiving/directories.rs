@@ -8,6 +8,7 @@ use posthouse_proto::rpc;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
+use crate::params::SecretField;
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, authorities_field, editable, json, setting_field, text_of};
 use crate::ui::list::{Cell, List};
@@ -79,7 +80,7 @@ pub(crate) fn fields(visit: &Visit, present: Option<&v1::Directory>) -> Html {
         let settings = editable::<Directory>().filter(|setting| FIRST.contains(&setting.name) == is_first);
         html! { @for setting in settings { (setting_field(visit, setting, &text_of(setting, &object))) } }
     };
-    let password = |hint| Field { is_secret: true, is_needed: is_new, ..Field::new("password", "Its password", hint) };
+    let password = |hint| Field { is_needed: is_new, ..Field::secret(SecretField::Password, "Its password", hint) };
     html! {
         div.form {
             @if is_new {

@@ -39,7 +39,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
         return Ok(Answer::Redirect("/messages".to_owned(), None));
     }
     if chosen.is_empty()
-        && let Some(address) = shortcuts::address(visit).await?
+        && let Some(address) = shortcuts::address(visit, USUAL_DAYS).await?
     {
         return Ok(Answer::Redirect(address, None));
     }

@@ -9,6 +9,7 @@ use posthouse_proto::v1;
 
 use crate::failure::Failure;
 use crate::params::url;
+use crate::pasted::{address_in, ip_address};
 use crate::visit::Visit;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -31,24 +32,15 @@ fn wanted(text: &str) -> Wanted<'_> {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() && !b"ILOU".contains(&byte.to_ascii_uppercase()));
     // A whole reply may be pasted: `550 5.7.54 Unable to relay [08DE2C41F0A31B77]`.
     let bracketed = text.rsplit('[').next().unwrap_or(text).trim_end_matches(']');
-    // Outlook copies `Office <office@partner.example>`.
-    let named = text.strip_suffix('>').and_then(|text| text.rsplit('<').next()).filter(|word| word.contains('@'));
-    let word = named.unwrap_or(text).trim_start_matches("mailto:");
-    let is_address = !word.contains(' ')
-        && word.split_once('@').is_some_and(|(local, domain)| !local.is_empty() && domain.contains(['.', '*']));
-    // The panels of printers show 010.020.044.018.
-    let octets: Vec<u8> = bracketed.split('.').map(str::parse).collect::<Result<_, _>>().unwrap_or_default();
-    let padded = <[u8; 4]>::try_from(octets.as_slice()).ok().map(IpAddr::from);
-    match (padded.or_else(|| bracketed.parse().ok()), reply_code(text)) {
-        (Some(address), _) => Wanted::Device(address.to_canonical()),
+    match (ip_address(bracketed), reply_code(text)) {
+        (Some(address), _) => Wanted::Device(address),
         _ if bracketed.len() == 16 && bracketed.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
             Wanted::Session(bracketed)
         }
         (_, Some(code)) => Wanted::Devices(code.to_owned()),
         _ if is_id => Wanted::Messages("id", text.to_uppercase()),
         _ if text.parse::<RemoteIpRange>().is_ok() => Wanted::Messages("client-ip", text.to_owned()),
-        _ if is_address => Wanted::Messages("address", word.to_owned()),
-        _ => Wanted::Anything,
+        _ => address_in(text).map_or(Wanted::Anything, |address| Wanted::Messages("address", address.to_owned())),
     }
 }
 
@@ -59,11 +51,13 @@ fn reply_code(text: &str) -> Option<&str> {
     words.find(|word| (is_error || *word == text) && replies::reply(word).is_some())
 }
 
-pub(super) async fn address(visit: &Visit) -> Result<Option<String>, Failure> {
+/// The page for the text in `q`. A mail address is searched for so many `days`.
+pub(super) async fn address(visit: &Visit, days: i64) -> Result<Option<String>, Failure> {
     let to = match wanted(visit.params.text("q")) {
         Wanted::Anything => return Ok(None),
         Wanted::Device(address) => url("/devices", &[("address", &address.to_string())]),
         Wanted::Devices(code) => url("/devices", &[("state", "all"), ("find", &code)]),
+        Wanted::Messages("address", value) => url("/messages", &[("address", &value), ("since", &format!("{days}d"))]),
         Wanted::Messages(field, value) => url("/messages", &[(field, &value)]),
         Wanted::Session(id) => {
             let request = v1::ListRefusalsRequest {
@@ -95,6 +89,8 @@ mod tests {
             ("10.20.44.0/24", messages("client-ip", "10.20.44.0/24")),
             ("<Orders@partner.example>", messages("address", "Orders@partner.example")),
             ("Office <office@partner.example>", messages("address", "office@partner.example")),
+            ("office@partner.example; ", messages("address", "office@partner.example")),
+            ("A <a@partner.example>; B <b@partner.example>", Wanted::Anything),
             ("010.020.044.018", Wanted::Device([10, 20, 44, 18].into())),
             ("Error: 550-5.7.54 SMTP; Unable to relay", Wanted::Devices("5.7.54".to_owned())),
             ("5.7.3", Wanted::Devices("5.7.3".to_owned())),

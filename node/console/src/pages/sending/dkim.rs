@@ -23,7 +23,10 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
                 && old.signs
                 && old.created_at < new.created_at
         };
-        let is_successor = keys.iter().any(|other| follows(key, other));
+        let is_rival = |other: &v1::DkimKey| (&other.domain, &other.algorithm) == (&key.domain, &key.algorithm);
+        let is_newest =
+            keys.iter().rfind(|other| is_rival(other)).is_some_and(|newest| newest.selector == key.selector);
+        let is_successor = is_newest && !key.signs;
         let is_replaceable = key.signs && !keys.iter().any(|other| follows(other, key));
         let buttons = [
             is_replaceable.then(|| begin("Replace", "/change/new-dkim-key", &rotated)),
@@ -50,7 +53,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     };
     let signing = count(keys.iter().filter(|key| key.signs).count() as u64, "key");
     let lead = format!(
-        "Messages are signed with {signing}. Recipients can verify a signature only if its record is in DNS, which Check looks up."
+        "Messages of logins and listed devices are signed with {signing}; other mail is not. Recipients can verify a signature only if its record is in DNS, which Check looks up."
     );
     let top = head(visit, "DKIM", &[begin("New key", "/change/new-dkim-key", &[])], &lead);
     list.answer(visit, |table| Page::new("DKIM", html! { (top) (table) (Command::new("dkim list")) }))

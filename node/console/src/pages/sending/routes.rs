@@ -102,24 +102,25 @@ fn row(visit: &Visit, route: &Route, queue: &v1::QueueShapeReply, day: &v1::Repo
     ]
 }
 
-pub(crate) fn test_button(visit: &Visit, route: &Route) -> Html {
-    // An address that this route is for. No message is sent to it.
-    let example = |patterns: &Option<v1::StringList>| match values(patterns)
-        .first()
-        .map(|pattern| pattern.trim_start_matches("*."))
-    {
-        // Each domain has other mail servers, so the person must name one.
-        Some("*") | None if route.mx() => String::new(),
+/// An address that the first of these domains or senders stands for. A test sends no message to it.
+pub(crate) fn example(patterns: &Option<v1::StringList>) -> String {
+    match values(patterns).first().map(|pattern| pattern.trim_start_matches("*.")) {
         Some("*") | None => "postmaster@example.com".to_owned(),
         Some(domain) if domain.starts_with('@') => format!("postmaster{domain}"),
         Some(address) if address.contains('@') => address.to_owned(),
         Some(domain) => format!("postmaster@{domain}"),
-    };
+    }
+}
+
+pub(crate) fn test_button(visit: &Visit, route: &Route) -> Html {
+    // Each domain has other mail servers, so the person must name one.
+    let needs_recipient = route.mx() && values(&route.address_spaces).first().is_none_or(|space| space == "*");
+    let recipient = if needs_recipient { String::new() } else { example(&route.address_spaces) };
     html! {
         @if visit.may(Task::Test) {
             form method="post" action="/routes/test" {
                 input type="hidden" name="route" value=(route.name);
-                input type="hidden" name="recipient" value=(example(&route.address_spaces));
+                input type="hidden" name="recipient" value=(recipient);
                 @if !values(&route.senders).is_empty() { input type="hidden" name="sender" value=(example(&route.senders)); }
                 @if let Some(connector) = values(&route.connectors).first() { input type="hidden" name="connector" value=(connector); }
                 button { "Test" span.unseen { " " (text(&route.name)) } }

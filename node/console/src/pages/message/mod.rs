@@ -1,49 +1,29 @@
 //! One message: what became of it in a sentence, and its timeline over all nodes.
 
-use std::collections::BTreeSet;
+mod verdict;
 
 use maud::{Html, html};
 use posthouse_client::devices::refusal_in_words;
-use posthouse_client::messages::{event_reply, sender};
+use posthouse_client::messages::sender;
 use posthouse_client::time_zone;
 use posthouse_client::words::{Tone, size};
 use posthouse_proto::rpc;
 use posthouse_proto::v1::{self, QueueShowReply, Refusal, TraceEvent, TracedMessage};
 use posthouse_proto::words::{MessageEvent, MessageStatus, QueueState};
-use posthouse_smtp::mail::HopName;
 
+pub(super) use self::verdict::state;
+use self::verdict::{evidence, verdict};
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::parts::{answer, begin, changes, mark, record_gaps};
-use crate::ui::text::{capital, count, cut, distance, local, moment, sentence, subject, text, when};
+use crate::ui::text::{capital, cut, distance, local, moment, sentence, subject, text, when};
 use crate::visit::Visit;
-
-/// The state of a failed message whose recipients have all got a new message.
-const SENT_AGAIN: &str = "sent again";
-const OUTCOME_UNKNOWN: &str = "outcome unknown";
 
 /// Longer than tracking is kept.
 const EVER_SECS: u64 = 10 * 365 * 24 * 3600;
 /// Lines of a timeline. A message may have thousands of recipients.
 const LINES_MAX: usize = 200;
-
-pub(super) fn state(message: &TracedMessage) -> (Tone, &'static str) {
-    match message.status() {
-        MessageStatus::Delivered => (Tone::Good, "delivered"),
-        MessageStatus::Queued | MessageStatus::Deferred if !message.held_by.is_empty() => (Tone::Warning, "held"),
-        MessageStatus::Queued => (Tone::Warning, "queued"),
-        MessageStatus::Deferred => (Tone::Warning, "deferred"),
-        MessageStatus::Unknown => (Tone::Warning, OUTCOME_UNKNOWN),
-        MessageStatus::Discarded => (Tone::Warning, "discarded"),
-        MessageStatus::Deleted => (Tone::Bad, "deleted"),
-        _ if !message.kept && message.events.iter().any(|event| event.event() == MessageEvent::Resent) => {
-            (Tone::Warning, SENT_AGAIN)
-        }
-        MessageStatus::Partial => (Tone::Bad, "partly failed"),
-        _ => (Tone::Bad, "failed"),
-    }
-}
 
 /// Whether the cluster has written this message itself, to report a failure.
 pub(super) fn is_report(message: &TracedMessage) -> bool {
@@ -81,6 +61,7 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Html), Fa
     let (tone, first, more) = verdict(message, &queued);
     let lines = timeline(message, &queued);
     let of_id = [("id", message.id.as_str())];
+    let to_review = [of_id[0], ("step", "review")];
     let with_verb = |verb| [("verb", verb), ("id", message.id.as_str())];
     let [hold, release, bounce, delete] = ["hold", "release", "bounce", "delete"].map(with_verb);
     let mut possible = match (queued.found, queued.held_by.is_empty()) {
@@ -88,7 +69,10 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Html), Fa
             vec![begin("Retry now", "/change/retry-message", &of_id), begin("Hold", "/change/queue", &hold)]
         }
         (true, false) => vec![begin("Release", "/change/queue", &release)],
-        (false, _) if message.kept => vec![begin("Send again", "/change/resend", &of_id)],
+        (false, _) if message.kept => vec![
+            begin("Send again", "/change/resend", &to_review),
+            begin("Send to another address", "/change/resend", &of_id),
+        ],
         (false, _) => Vec::new(),
     };
     if queued.found {
@@ -152,90 +136,6 @@ pub(super) fn refused(refusal: &Refusal) -> Html {
                 }
             }
         } }
-    }
-}
-
-/// What became of a message. "Delivered" means that the next hop accepted it, so that server is named.
-fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, String) {
-    let of_kind =
-        |kinds: &'static [MessageEvent]| message.events.iter().filter(move |event| kinds.contains(&event.event()));
-    let delivered = of_kind(&[MessageEvent::Delivered]).map(|event| &event.recipient).collect::<BTreeSet<_>>().len();
-    let some = match delivered {
-        0 => "Not delivered".to_owned(),
-        _ => format!("Delivered to {delivered} of {}", count(message.recipients.len() as u64, "recipient")),
-    };
-    let last = |kinds| of_kind(kinds).next_back().cloned().unwrap_or_default();
-    let (tone, word) = state(message);
-    let (first, more) = match word {
-        OUTCOME_UNKNOWN => (
-            "The outcome is unknown.".to_owned(),
-            "No queue has the message, and no record has its end. Ask the recipient.".to_owned(),
-        ),
-        "delivered" => {
-            let last = last(&[MessageEvent::Delivered]);
-            let whom = if let [one] = message.recipients.as_slice() {
-                one.clone()
-            } else {
-                format!("all {} recipients", message.recipients.len())
-            };
-            (
-                format!("Delivered to {whom}."),
-                format!(
-                    "{} accepted it at {}. If it is not in the mailbox, look in the junk folder, or ask there.",
-                    host(&last.next_hop),
-                    moment(&last.time)
-                ),
-            )
-        }
-        "queued" | "deferred" | "held" => {
-            let error = queued
-                .message
-                .as_ref()
-                .map_or_else(|| last(&[MessageEvent::Deferred]).reply, |message| message.last_error.clone());
-            let cause = match error.as_str() {
-                _ if !queued.held_by.is_empty() => format!("It is held: {}", sentence(&holder(&queued.held_by))),
-                _ if word == "held" => format!("It is held: {}", sentence(&message.held_by)),
-                "" => "It waits for its turn.".to_owned(),
-                error => format!("Posthouse tries again by itself. The last attempt ended with: {error}"),
-            };
-            (format!("{some}{}. There is no need to send it again.", if delivered == 0 { " yet" } else { "" }), cause)
-        }
-        "discarded" => ("Not delivered. An alias discards mail to this address.".to_owned(), String::new()),
-        "deleted" => (format!("{some}. An administrator deleted it."), last(&[MessageEvent::Deleted]).detail),
-        SENT_AGAIN => (
-            "It failed, and was sent again as a new message.".to_owned(),
-            sentence(&format!("sent {}", last(&[MessageEvent::Resent]).detail)),
-        ),
-        _ => {
-            let last = last(&[MessageEvent::Failed, MessageEvent::Expired]);
-            let kept = if message.kept { " It is kept, and can be sent again from here." } else { "" };
-            (format!("{some}.{kept}"), format!("It failed for {}: {}", last.recipient, evidence(&last)))
-        }
-    };
-    (tone, first, more)
-}
-
-/// Who holds a message. The service writes the end of a rule in RFC 3339.
-fn holder(held_by: &str) -> String {
-    let word = |word: &str| match word.trim_end_matches([':', ',']) {
-        time if time.parse::<jiff::Timestamp>().is_ok() => word.replace(time, &moment(time)),
-        _ => word.to_owned(),
-    };
-    held_by.split(' ').map(word).collect::<Vec<_>>().join(" ")
-}
-
-/// `mail.corp.example:25 [192.0.2.7]` without port and address.
-fn host(next_hop: &str) -> &str {
-    let named = HopName::parse(next_hop).host_and_port;
-    if named.is_empty() { "The next hop" } else { named.strip_suffix(":25").unwrap_or(named) }
-}
-
-/// The server and its reply, or what else an event has.
-fn evidence(event: &TraceEvent) -> String {
-    match (event.reply.as_str(), event.next_hop.as_str()) {
-        ("", _) => event.detail.clone(),
-        (reply, "") => reply.to_owned(),
-        (reply, hop) => event_reply(host(hop), reply),
     }
 }
 

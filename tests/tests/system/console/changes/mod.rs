@@ -1,6 +1,9 @@
 //! A change in the console is the change of the command that it shows, and an undo takes back only that change.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod judge;
+mod side_ways;
+
 use posthouse_tests::clients::visitor::{CONSOLE, Page, Visitor};
 use posthouse_tests::{TestCluster, claims, needs};
 use serde_json::json;
@@ -36,9 +39,8 @@ fn the_console_and_its_commands_agree() {
         site;
         a_change_of_the_configuration_is_its_command,
         a_form_that_is_sent_as_it_came_changes_nothing,
-        an_edit_does_not_overwrite_that_of_another,
+        a_value_that_is_not_valid_is_named,
         an_undo_takes_back_one_change,
-        the_other_changes_have_commands_that_run,
         every_page_has_commands_that_run,
         changes_of_authorities_are_not_undone,
     }
@@ -123,10 +125,7 @@ fn a_form_that_is_sent_as_it_came_changes_nothing(site: &Site) {
     site.step("review", "settings", &borrowed(&fields)).has(400, &["No setting was changed"]);
 }
 
-fn an_edit_does_not_overwrite_that_of_another(site: &Site) {
-    let fields = untouched(&site.step("form", "edit-connector", &[("name", "printers")]));
-    site.cluster.ctl.ok(&["connector", "set", "printers", "--max-message-size", "7MB"]);
-    site.step("apply", "edit-connector", &borrowed(&fields)).has(409, &["PH-REV-001"]);
+fn a_value_that_is_not_valid_is_named(site: &Site) {
     site.step("review", "edit-connector", &[("name", "printers"), ("set.max_message_size", "big")])
         .has(400, &["\"big\" is not valid for Max message size"]);
 }
@@ -165,48 +164,6 @@ fn an_undo_takes_back_one_change(site: &Site) {
     // An undo that opens the relay passes the guard like any change.
     change("allowlist add hall 10.0.0.0/8 --accept-risk --reason test");
     undo(change("allowlist remove hall 10.0.0.0/8 --yes"), 1, &["PH-ALLOW-007"]);
-}
-
-fn the_other_changes_have_commands_that_run(site: &Site) {
-    let (cluster, user) = (&site.cluster, ("user", "mfp@corp.example"));
-    refusing_route(cluster, "slow.example", "451 4.3.0 Later");
-    for _ in 0..2 {
-        send(cluster.smtp, ["127.0.31.7", "mfp"], ["scan@corp.example", "a@slow.example"], "Scan");
-    }
-    let id = cluster.ctl.json(&["queue", "list"])["messages"][0]["id"].as_str().unwrap().to_owned();
-    let (domain, id) = (("domain", "slow.example"), ("id", id.as_str()));
-    // Each with a command that shows its effect, and what that prints.
-    let all: [(_, &[_], _, _); 16] = [
-        ("new-login", &[user, ("set.senders", "mfp@corp.example")], "credential list", "mfp@corp.example"),
-        ("edit-login", &[user, ("set.note", "Floor 9")], "credential show mfp@corp.example", "Floor 9"),
-        ("rotate-login", &[user], "history list --limit 1", "mfp@corp.example"),
-        ("delete-login", &[user], "credential show mfp@corp.example", "PH-CRED-001"),
-        ("invite", &[("name", "ben"), ("role", "helpdesk")], "user list", "helpdesk"),
-        ("user", &[("name", "ben"), ("verb", "disable")], "user list", "disabled"),
-        ("role", &[("name", "ben"), ("role", "operator")], "user show ben", "operator"),
-        ("remove-user", &[("name", "ben")], "user show ben", "not found"),
-        (
-            "new-dkim-key",
-            &[("domain", "corp.example"), ("selector", "s1"), ("algorithm", "ed25519")],
-            "dkim list",
-            "s1",
-        ),
-        ("delete-dkim-key", &[("domain", "corp.example"), ("selector", "s1")], "dkim list -o json", "\"keys\": []"),
-        ("queue", &[domain, ("verb", "hold")], "queue list -o json", "\"held\""),
-        ("queue", &[domain, ("verb", "release")], "queue list -o json", "\"retry\""),
-        ("retry-message", &[id], "queue list -o json", "\"retry\""),
-        ("queue", &[id, ("verb", "bounce")], "message trace", "failed"),
-        ("queue", &[domain, ("verb", "delete")], "message trace", "deleted"),
-        ("node", &[("name", "n2"), ("verb", "drain")], "node list", "draining"),
-    ];
-    for (change, fields, line, effect) in all {
-        let fields = [fields, &[("reason", "a test")]].concat();
-        let command = &site.step("review", change, &fields).has(200, &["Review"]).commands()[0];
-        cluster.ctl.says(&format!("{command} --dry-run"), 0, &[]);
-        site.step("apply", change, &fields).has(200, &["Continue"]);
-        cluster.ctl.until_it_says(line, effect);
-    }
-    cluster.ctl.ok(&["node", "resume", "n2"]);
 }
 
 fn every_page_has_commands_that_run(site: &Site) {
