@@ -65,6 +65,8 @@ const SETTINGS: &[Setting] = &[
     ),
     ("--reject-single-label-recipient-domains", "true", "reject_single_label_recipient_domains", "true"),
     ("--require-ehlo-domain", "true", "require_ehlo_domain", "true"),
+    ("--old-tls", "true", "old_tls", "true"),
+    ("--sender", "@corp.example", "senders", r#"["@corp.example"]"#),
 ];
 
 /// Fields of `connector show` that are not settings.
