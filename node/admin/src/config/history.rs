@@ -26,13 +26,9 @@ const OBJECTS_SHOWN: usize = 20;
 /// Whether a record is about an `object` whose past the history does not keep, such as `credential/erp` or `user/anna`.
 fn is_about(record: &AuditRecord, object: &str) -> bool {
     let Some((word, wanted)) = object.split_once('/') else { return false };
-    let (kind, name) = match record.event() {
-        Some(AuditEvent::Object { kind, name, .. }) => (kind, name),
-        Some(
-            AuditEvent::Invited { user: name }
-            | AuditEvent::SetPassword { user: name }
-            | AuditEvent::ChangedUser { name, .. },
-        ) => (ObjectKind::Administrator, name),
+    let (kind, name) = match (record.user(), record.event()) {
+        (Some(user), _) => (ObjectKind::Administrator, user.to_owned()),
+        (None, Some(AuditEvent::Object { kind, name, .. })) => (kind, name),
         _ => return false,
     };
     let is_of_kind = word == kind.word() || word == "user" && kind == ObjectKind::Administrator;

@@ -565,6 +565,10 @@ fn put_credential(
         Some(format!("credential \"{}\" has the certificate {pattern} too: neither can log in with it", other.user))
     });
     let warnings = same.map(Warning::remark).collect();
+    let mut done = Done { warnings, ..audited(AuditVerb::of_put(create), ObjectKey::Credential(user.clone())) };
+    if let Some(before) = found.filter(|_| state.has(Feature::NotedLogins)) {
+        done.what = AuditEvent::of_changed_login(&before.value, credential);
+    }
     put(&mut state.credentials, revision, user.clone(), Arc::new(credential.clone()));
-    Ok(Done { warnings, ..audited(AuditVerb::of_put(create), ObjectKey::Credential(user.clone())) })
+    Ok(done)
 }

@@ -3,12 +3,17 @@
 //! The audit log is part of the state and its digest, and nodes of all versions must write the same bytes. So no
 //! wording here can change. A better wording belongs in [`AuditRecord::shown`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
+use serde_json::{Map, Value};
+
 use super::{AuditRecord, ObjectKey, ObjectKind};
+use crate::credential::Credential;
 use crate::route::QueueRule;
+
+const OF_LOGIN: &str = " of credential ";
 
 /// What a change did.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +69,23 @@ impl AuditEvent {
         Self::QueueRule { is_made, id: rule.id, rule: rule.to_string().replacen(" message", " letter", 1) }
     }
 
+    /// The text for a change of a login, whose past the history does not keep. It is read back as [`Self::Object`].
+    pub(super) fn of_changed_login(before: &Credential, after: &Credential) -> String {
+        let beyond = |one: &Credential, other: &Credential| {
+            one.verifiers.iter().filter(|own| other.verifiers.iter().all(|known| known.id != own.id)).count()
+        };
+        let [old, new] = [before, after].map(|login| serde_json::to_value(login).unwrap_or_default());
+        let stored = [&old, &new].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
+        let changed: BTreeSet<&String> = stored.filter(|name| old[name] != new[name]).collect();
+        let words = changed.into_iter().map(|name| match name.as_str() {
+            "verifiers" => format!("passwords ({} new, {} ended)", beyond(after, before), beyond(before, after)),
+            "expires_at_ms" => "end".to_owned(),
+            "enabled" => format!("state ({})", if after.enabled { "enabled" } else { "disabled" }),
+            name => name.replace('_', " "),
+        });
+        format!("changed the {}{OF_LOGIN}{}", Vec::from_iter(words).join(", "), after.user)
+    }
+
     /// Reads a stored text. `None` for the texts of other changes, which only people read.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
@@ -76,6 +98,13 @@ impl AuditEvent {
         if let Some(rest) = text.strip_prefix("changed the virtual IPs") {
             let signed = |sign| rest.split(' ').filter_map(|word| word.strip_prefix(sign)?.parse().ok()).collect();
             return Some(Self::VirtualIps { added: signed('+'), removed: signed('-') });
+        }
+        if let Some((_, user)) = text.strip_prefix("changed the ").and_then(|rest| rest.split_once(OF_LOGIN)) {
+            return Some(Self::Object {
+                verb: AuditVerb::Changed,
+                kind: ObjectKind::Credential,
+                name: user.to_owned(),
+            });
         }
         if let Some(rest) = text.strip_prefix("created cluster ") {
             let (cluster, node) = rest.rsplit_once(" on ")?;
@@ -218,6 +247,14 @@ impl AuditRecord {
     #[must_use]
     pub fn event(&self) -> Option<AuditEvent> {
         AuditEvent::parse(&self.what)
+    }
+
+    /// The person or token that it has changed.
+    #[must_use]
+    pub fn user(&self) -> Option<&str> {
+        let verbs = ["added", "changed", "disabled", "enabled", "removed", "invited", "set the password of"];
+        let rest = verbs.iter().find_map(|verb| self.what.strip_prefix(verb)?.strip_prefix(" user "))?;
+        rest.split([' ', ',']).next()
     }
 
     /// Whether it is the first of the two changes of a drain or a resume.

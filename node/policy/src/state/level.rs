@@ -75,6 +75,8 @@ pub enum Feature {
     SearchPhrases,
     /// The removal or replacement of a machine ends its context in the same change.
     MachineContexts,
+    /// The history says what was changed of a login.
+    NotedLogins,
     /// The cluster has the list of virtual IPs that its machines serve.
     ServedAddresses,
 }
@@ -105,6 +107,7 @@ impl Feature {
             Self::Withdrawals
             | Self::SearchPhrases
             | Self::MachineContexts
+            | Self::NotedLogins
             | Self::ServedAddresses
             | Self::ConnectorExceptions => 6,
         }
