@@ -100,10 +100,18 @@ pub(crate) async fn import(
     write(context, actor, options, Change::PutCertificate { certificate }, warnings).await
 }
 
+/// Whether a host can match both names of certificates.
+fn overlap(first: &str, second: &str) -> bool {
+    let parent = |host: &str| host.split_once('.').map(|(_, parent)| parent.to_ascii_lowercase());
+    let has_wildcard = first.starts_with("*.") || second.starts_with("*.");
+    first.eq_ignore_ascii_case(second) || has_wildcard && parent(first) == parent(second)
+}
+
 /// Whether devices would get the `new` certificate with this name in place of one that works.
 fn would_be_served(state: &ClusterState, name: &str, new: &CheckedCertificate) -> bool {
     let all = state.certificates.values().map(|found| &found.value);
-    let mut rivals = all.filter(|old| old.name == name || old.names.iter().any(|host| new.names.contains(host)));
+    let is_taken = |host: &String| new.names.iter().any(|own| overlap(own, host));
+    let mut rivals = all.filter(|old| old.name == name || old.names.iter().any(is_taken));
     name == "default" || rivals.any(|old| pki::can_serve(&old.chain_pem))
 }
 
@@ -112,10 +120,6 @@ fn would_be_served(state: &ClusterState, name: &str, new: &CheckedCertificate) -
 fn must_not_displace(state: &ClusterState, name: &str, new: &CheckedCertificate) -> Result<(), Status> {
     let before = state.certificates.get(name).map(|found| &found.value);
     let is_new = |host: &&String| before.is_none_or(|before| !before.names.contains(host));
-    let parent = |host: &str| host.split_once('.').map(|(_, parent)| parent.to_ascii_lowercase());
-    let overlap = |a: &String, b: &String| {
-        a.eq_ignore_ascii_case(b) || (a.starts_with("*.") || b.starts_with("*.")) && parent(a) == parent(b)
-    };
     let has_new_subject = !new.subject.is_empty() && before.is_none_or(|before| before.subject != new.subject);
     let mut all = state.certificates.values().map(|found| &found.value);
     let displaced = all.find(|other| {
