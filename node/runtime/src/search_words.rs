@@ -146,6 +146,8 @@ impl Word {
 fn split(text: &str) -> Vec<(&str, bool)> {
     let mut words = Vec::new();
     let mut rest = text;
+    // Where the name before an address in angle brackets begins. The records have no such names.
+    let mut name_begins = 0;
     while !rest.is_empty() {
         let (word, is_quoted, after) = if words.len() + 1 >= WORDS_MAX {
             (rest.trim_matches(QUOTES), true, "")
@@ -158,6 +160,10 @@ fn split(text: &str) -> Vec<(&str, bool)> {
             let word = word.trim_end_matches([',', ';']);
             let address =
                 word.strip_prefix('<').and_then(|rest| rest.strip_suffix('>')).filter(|in_it| in_it.contains('@'));
+            if address.is_some() {
+                words.truncate(name_begins);
+                name_begins += 1;
+            }
             (address.unwrap_or(word).trim_start_matches("mailto:"), false, after)
         };
         if !word.is_empty() {
@@ -188,6 +194,8 @@ mod tests {
             ("invoice\u{a0}anna", true),
             ("anna 4711", true),
             ("Anna Berg <anna.berg@corp.example>; invoice", true),
+            ("Sales Desk <anna.berg@corp.example>; invoice", true),
+            ("Sales Desk <anna.berg@corp.example>; contract", false),
             ("mailto:anna.berg@corp.example;", true),
             ("471", true),
             ("anna order", false),
