@@ -38,6 +38,8 @@ const SEARCHES: [&str; 9] = [
 const DRY_RUN: &str = " (dry run)";
 pub(crate) const BACKUP: &str = "backup create";
 const DOWNLOAD: &str = "export";
+/// The word that finds all of [`SEARCHES`].
+const SEARCH: &str = "search";
 const REFUSAL: &str = "not permitted";
 
 /// A call that is under way. It is recorded also if the caller goes away.
@@ -255,10 +257,14 @@ pub(crate) async fn list(context: &Context, request: v1::ListActionsRequest) -> 
     let period = whole.start..page.until_ms().map_or(whole.end, |end| end.clamp(whole.start + 1, whole.end));
     let parts = [request.who, request.action, request.filter].map(|part| part.to_lowercase());
     // An answer without searches has no gap where only searches were deleted.
-    let has_searches = SEARCHES.iter().any(|name| name.contains(&parts[1]));
+    let has_searches = parts[1] == SEARCH || SEARCHES.iter().any(|name| name.contains(&parts[1]));
     let is_wanted = move |one: &Action| {
-        // A backup is an export too, under its released name.
-        let action = if one.action == BACKUP && parts[1] == DOWNLOAD { DOWNLOAD } else { &one.action };
+        let action = match parts[1].as_str() {
+            // A backup is an export too, under its released name.
+            DOWNLOAD if one.action == BACKUP => DOWNLOAD,
+            SEARCH if SEARCHES.contains(&one.action.as_str()) => SEARCH,
+            _ => &one.action,
+        };
         [&one.who, action, &one.filter].iter().zip(&parts).all(|(text, part)| text.to_lowercase().contains(part))
     };
     let (mut reading, read) = (Reading::begin(context, false).await, period.clone());
