@@ -16,6 +16,7 @@ use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::search_words::SearchWords;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_storage::journal::{DAY_MS, Kind, Retention};
+use posthouse_storage::sums::Reports;
 use tonic::Status;
 
 use super::reading::Reading;
@@ -69,6 +70,7 @@ pub(crate) async fn list(
     let shared: Vec<String> = shared.into_iter().flat_map(|(found, _)| found).map(|found| found.address).collect();
     let now =
         Present { ms: now_ms(), day: context.journal.devices.day(now_ms()), has_all_nodes: !gaps.iter().any(is_blind) };
+    let midnight = rfc3339(Reports::around(&context.journal.zone(), jiff::Unit::Day, now.ms).start);
     let view = context.view();
     let holding =
         context.quotas.list(&view.state).into_iter().filter(|(_, used)| used.action() == Some(OverQuota::Hold));
@@ -90,7 +92,8 @@ pub(crate) async fn list(
                 device.address.parse().map(|address| QuotaAccount::client_of(address, user)).unwrap_or_default();
             device.held_by_quota = holding.get(client.as_str()).cloned().unwrap_or_default();
         }
-        page(&view, devices, &request, &filter, now)
+        let totals = Some(totals(&devices, now.day, &midnight));
+        v1::ListDevicesReply { totals, ..page(&view, devices, &request, &filter, now) }
     });
     Ok(v1::ListDevicesReply { unreachable, gaps, ..reply.await })
 }
@@ -246,7 +249,7 @@ fn is_silent(device: &v1::Device, now: Present) -> bool {
     days.len() >= REGULAR_DAYS && device.last_sent.parse().is_ok_and(is_between)
 }
 
-/// The totals of `devices`, and those that the request asks for.
+/// The devices that the request asks for.
 fn page(
     view: &StateView,
     mut devices: Vec<v1::Device>,
@@ -254,7 +257,6 @@ fn page(
     filter: &Filter,
     now: Present,
 ) -> v1::ListDevicesReply {
-    let totals = totals(&devices, now.day);
     devices.retain(|device| filter.matches(device, now));
     devices.retain(|device| match request.state() {
         DeviceState::Refused => device.is_refused,
@@ -282,10 +284,11 @@ fn page(
     let is_cut = devices.len() > request.skip as usize + limit(request.limit);
     let devices = devices.into_iter().skip(request.skip as usize).take(limit(request.limit));
     let devices = devices.map(|device| v1::Device { note: note(view, &device), ..device }).collect();
-    v1::ListDevicesReply { devices, matched, is_cut, totals: Some(totals), ..Default::default() }
+    v1::ListDevicesReply { devices, matched, is_cut, ..Default::default() }
 }
 
-fn totals(devices: &[v1::Device], today: i32) -> v1::DeviceTotals {
+/// Who has sent today follows from the time, because the counts may be by the days of an earlier time zone.
+fn totals(devices: &[v1::Device], today: i32, midnight: &str) -> v1::DeviceTotals {
     let count = |is: fn(&v1::Device) -> bool| devices.iter().filter(|device| is(device)).count() as u64;
     let mut totals = v1::DeviceTotals {
         all: devices.len() as u64,
@@ -302,10 +305,11 @@ fn totals(devices: &[v1::Device], today: i32) -> v1::DeviceTotals {
         for (ago, (sent, refused)) in days.enumerate() {
             totals.messages_by_day[ago] += u64::from(sent);
             totals.refusals_by_day[ago] += u64::from(refused);
-            totals.devices_by_day[ago] += u64::from(sent > 0);
-            if ago == 0 && sent > 0 {
-                *totals.today_by_connector.entry(device.connector.clone()).or_default() += 1;
-            }
+            totals.devices_by_day[ago] += u64::from(ago > 0 && sent > 0);
+        }
+        if device.last_sent.as_str() >= midnight {
+            totals.devices_by_day[0] += 1;
+            *totals.today_by_connector.entry(device.connector.clone()).or_default() += 1;
         }
     }
     totals

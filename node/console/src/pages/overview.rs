@@ -22,11 +22,14 @@ use crate::visit::{Page, Visit};
 
 /// Days in a row of bars.
 const BARS: usize = 14;
+const DAY_MS: i64 = 86_400_000;
 /// Entries of each short list.
 const FEW: usize = 4;
 
 pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
-    let (status, devices, queue, held, oldest, changes) = tokio::try_join!(
+    let since_ms = Some(posthouse_runtime::clock::now_ms() - BARS as i64 * DAY_MS);
+    let (days, status, devices, queue, held, oldest, changes) = tokio::try_join!(
+        visit.ask(rpc::Report, &v1::ReportRequest { since_ms, per: "day".to_owned(), ..Default::default() }),
         visit.status(),
         visit.refused_devices(),
         visit.queue(),
@@ -49,7 +52,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
             div.verdict { (mark(Some(tone), shape(tone))) div { h1 { (title) } p.muted { (text(&detail)) } } }
             @if is_new { div.row { a.button.primary href="/setup" { "Set up this cluster" } } }
             (gap(&[devices.unreachable.as_slice(), &queue.unreachable].concat(), "Its messages and devices are missing from these figures."))
-            (figures(&status, &totals, oldest.messages.first()))
+            (figures(&status, &days, &totals, oldest.messages.first()))
             div.columns {
                 section.card {
                     header { h2 { "Needs attention" } }
@@ -100,12 +103,20 @@ pub(super) fn verdict(status: &ClusterStatusReply) -> (Tone, String, String) {
     }
 }
 
-fn figures(status: &ClusterStatusReply, totals: &DeviceTotals, oldest: Option<&v1::QueuedMessage>) -> Html {
+/// Messages and refusals are those of the report, so that both pages have one number.
+fn figures(
+    status: &ClusterStatusReply,
+    days: &v1::ReportReply,
+    totals: &DeviceTotals,
+    oldest: Option<&v1::QueuedMessage>,
+) -> Html {
     let figure = |address: &str, title: &str, number: u64, days: &[u64], detail: String| {
         html! { li { a href=(address) { span.muted.small { (title) } span.number { (grouped(number)) (bars(days)) } span.muted.small { (detail) } } } }
     };
     let day = |days: &[u64], ago: usize| days.get(ago).copied().unwrap_or(0);
-    let DeviceTotals { messages_by_day: accepted, devices_by_day: devices, refusals_by_day: refusals, .. } = totals;
+    let accepted = &Vec::from_iter(days.rows.iter().rev().map(|day| day.accepted_messages));
+    let refusals = &Vec::from_iter(days.rows.iter().rev().map(|day| day.refusals));
+    let devices = &totals.devices_by_day;
     let oldest = oldest.map_or_else(
         || "nothing waits".to_owned(),
         |message| format!("the oldest for {}", distance(&message.received_at)),
