@@ -368,11 +368,11 @@ fn access(
             "posthousectl credential create NAME --sender ADDRESS --generate",
         );
         findings.leave(
-            "or let those clients keep their accounts: the domain",
+            "a directory, if clients that log in shall keep their Windows accounts",
             "posthousectl directory add corp --server ldaps://DC --user ACCOUNT --password-file FILE --offline-for 72h",
         );
         findings.leave(
-            "and a group that has those accounts",
+            "a login for the group that has these Windows accounts",
             "posthousectl credential create devices --directory corp --group GROUP --own-addresses",
         );
     } else if group("exchangeusers") {

@@ -87,7 +87,7 @@ pub(super) fn settings(
                 // A connector cannot name a certificate that the cluster does not have yet.
                 let command = "posthousectl tls import NAME --cert FILE --key FILE";
                 findings.leave(format!("the certificate {text}, with its key"), command);
-                let what = format!("then the same certificate for connector {original}");
+                let what = format!("the certificate of connector {original}, after its import");
                 later.push((what, command!("--tls-certificate-name", text)));
                 continue;
             }

@@ -43,7 +43,7 @@ pub(in crate::state) fn warn_of_lost_rights(
                 .then(|| format!("{leaves}, with no loss of rights{limited}"));
         }
         let keep = if is_new {
-            format!("; if that is not meant, begin with {}", command!("--like", other.name))
+            format!("; if that is not meant, begin with a copy of that connector ({})", command!("--like", other.name))
         } else {
             String::new()
         };
@@ -105,7 +105,7 @@ mod tests {
         assert_eq!(
             warnings(connector("old", "10.20.31.43", &[])),
             [
-                "10.20.31.43 leaves connector \"printers\", and these rights: to send without a login; if that is not meant, begin with --like printers"
+                "10.20.31.43 leaves connector \"printers\", and these rights: to send without a login; if that is not meant, begin with a copy of that connector (--like printers)"
             ]
         );
         assert_eq!(
