@@ -107,7 +107,7 @@ async function everyPage(browser, opened) {
       const send = (form) => page.request.post(`/change/new-${change}`, { form, headers: { "Sec-Fetch-Site": "same-origin" } });
       const review = await (await send({ step: "review", ...fields })).text();
       const [, reviewed] = review.match(/name="reviewed" value="([^"]*)"/);
-      assert.ok((await send({ step: "apply", reviewed, ...fields })).ok());
+      assert.ok((await send({ step: "confirm", reviewed, ...fields })).ok());
     }
   }
   const stranger = await withAxe(await tab(browser));

@@ -67,6 +67,18 @@ const STEPS = {
     const { state, queued, sessions } = member("n2");
     assert.deepEqual([state, queued, sessions], ["draining", 0, 0]);
   }],
+  // The test kills n3 when the file appears.
+  watch: ["operator", 3, async (person, file) => {
+    await person.press("link", /^Cluster/);
+    await person.press("link", "Drain n2");
+    await person.press("button", "Drain n2");
+    await person.page.goto("/nodes?node=n2");
+    await person.waitsFor("n2 can be switched off.");
+    await person.page.locator("[data-live] td").first().click();
+    assert.ok(await person.page.evaluate(() => globalThis.document.activeElement.closest("[data-live]") !== null));
+    fs.writeFileSync(file, "");
+    await person.waitsFor("do not switch it off yet");
+  }],
   away: ["operator", 1, async (person) => {
     await isDelivered("While n2 is patched");
     await person.press("link", /^Cluster/);

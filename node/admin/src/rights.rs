@@ -116,7 +116,7 @@ fn more_than_a_device(view: &StateView, request: &v1::AddAllowlistEntriesRequest
 /// Accepts the names that directories have, such as `first.last@corp.example`. A name is also that of a file. The names
 /// of other callers, such as `local:0`, are none.
 pub(crate) fn is_administrator_name(name: &str) -> bool {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._@".contains(c);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._@'".contains(c);
     (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_allowed) && !name.starts_with('.')
 }
 

@@ -131,7 +131,7 @@ async fn page(
         path,
         params,
         is_post,
-        is_edit: false,
+        change: None,
         addresses: &routes::ADDRESSES,
     };
     if route.role.is_none() {

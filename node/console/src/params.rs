@@ -18,6 +18,9 @@ pub(crate) const CARRIED: &str = "carried";
 /// Begins the name of the hidden field that has what a control sends if nobody touches it.
 pub(crate) const AT_FIRST: &str = "was.";
 
+/// Names the secret field that had a value before the page was loaded again.
+pub(crate) const RETYPE: &str = "retype";
+
 /// A field with a password or a key. [`Params`] keeps these apart, so they reach no address.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum SecretField {
@@ -155,6 +158,13 @@ impl Params {
     pub(crate) fn ticked(&self, name: &str) -> Option<Vec<&str>> {
         self.exact(name)?;
         Some(self.iter().filter(|(own, value)| *own == name && !value.is_empty()).map(|(_, value)| value).collect())
+    }
+
+    /// Whether the person has ticked or cleared this box; `None` if they have left it as it was.
+    pub(crate) fn chosen(&self, name: &str, value: &str) -> Option<bool> {
+        let is_ticked = self.ticked(name)?.contains(&value);
+        let was_ticked = self.exact(&format!("{AT_FIRST}{name}")).map(|first| first.lines().any(|line| line == value));
+        (was_ticked != Some(is_ticked)).then_some(is_ticked)
     }
 
     /// A field without spaces around it; empty if it is absent.

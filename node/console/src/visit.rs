@@ -47,9 +47,17 @@ pub(crate) struct Visit {
     /// Of the query, or of the form in a POST.
     pub(crate) params: Params,
     pub(crate) is_post: bool,
-    /// It is a step of an edit: a change that gets only the controls that were touched.
-    pub(crate) is_edit: bool,
+    /// The change of which it is a step.
+    pub(crate) change: Option<ChangeKind>,
     pub(crate) addresses: &'static [Address],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ChangeKind {
+    /// Its plan gets only the controls that were touched.
+    Edit,
+    /// Its plan gets all fields.
+    Whole,
 }
 
 /// What a route answers.

@@ -86,9 +86,18 @@ impl Visitor {
         self.exchange("GET", path, "\r\n").unwrap_or_else(|| self.request(path, &[]))
     }
 
-    /// Sends a form as a page of the console does. For `step=apply` of a change it sends the form, and then the review.
+    /// Sends a form as a page of the console does. For `step=confirm` of a change it sends the form, and then the review.
     pub fn post(&self, path: &str, fields: &[(&str, &str)]) -> Page {
         by_review(path, fields, |fields, _| self.post_once(path, fields))
+    }
+
+    /// Presses the button `step` of a change's page after typing these fields.
+    pub fn press(&self, page: &Page, step: &str, typed: &[(&str, &str)]) -> Page {
+        let untouched = page.untouched();
+        let untouched = untouched.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let kept = untouched.filter(|(name, _)| typed.iter().all(|(other, _)| other != name));
+        let fields = Vec::from_iter(kept.chain(typed.iter().copied()).chain([("step", step)]));
+        self.post_once(&page.all("action=\"(/change/[^\"]*)")[0], &fields)
     }
 
     /// One request.
@@ -178,17 +187,17 @@ impl Visitor {
 /// Sends `fields`. If they confirm a change without coming from its review, it asks for the review first, and confirms
 /// that as it is rendered. `send` also gets whether the request is the first.
 pub fn by_review(path: &str, fields: &[(&str, &str)], send: impl Fn(&[(&str, &str)], bool) -> Page) -> Page {
-    const APPLY: (&str, &str) = ("step", "apply");
-    let lacks_review = fields.contains(&APPLY) && fields.iter().all(|(name, _)| *name != "reviewed");
+    const CONFIRM: (&str, &str) = ("step", "confirm");
+    let lacks_review = fields.contains(&CONFIRM) && fields.iter().all(|(name, _)| *name != "reviewed");
     if !path.starts_with("/change/") || !lacks_review {
         return send(fields, true);
     }
     let review = send(&[&[("step", "review")], fields].concat(), true);
-    if !review.body.contains("value=\"apply\"") {
+    if !review.body.contains("value=\"confirm\"") {
         return review;
     }
     let shown = review.untouched();
-    send(&Vec::from_iter(shown.iter().map(|(name, value)| (name.as_str(), value.as_str())).chain([APPLY])), false)
+    send(&Vec::from_iter(shown.iter().map(|(name, value)| (name.as_str(), value.as_str())).chain([CONFIRM])), false)
 }
 
 fn unescaped(html: &str) -> String {

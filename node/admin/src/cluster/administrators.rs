@@ -35,7 +35,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), Status> {
         return Ok(());
     }
     let cause =
-        format!("\"{name}\" is not 1 to {NAME_CHARS_MAX} letters a to z, digits and - . _ @, or begins with a dot");
+        format!("\"{name}\" is not 1 to {NAME_CHARS_MAX} letters a to z, digits and - . _ @ ', or begins with a dot");
     Err(reject("PH-USER-005", "the name is not valid", cause))
 }
 
@@ -161,10 +161,12 @@ fn administrator_out(cluster: &ClusterState, found: &Versioned<Administrator>) -
         (false, false) if one.has_lost_role => AccessState::NoRole,
         (false, false) => AccessState::Expired,
     };
-    let sessions = cluster.sign_ins.values().map(|found| &found.value).filter(|session| {
-        session.user == one.name && session.kind == SignInKind::Session && session.expires_at_ms > now_ms()
-    });
-    let sessions = sessions.map(|session| v1::ConsoleSession {
+    let open = |kind: SignInKind| {
+        let all = cluster.sign_ins.values().map(|found| &found.value);
+        all.filter(move |sign_in| sign_in.user == one.name && sign_in.kind == kind && sign_in.expires_at_ms > now_ms())
+    };
+    let invitation = open(SignInKind::Invitation).next();
+    let sessions = open(SignInKind::Session).map(|session| v1::ConsoleSession {
         from: session.from.clone(),
         created_at: rfc3339(session.created_at_ms),
         expires_at: rfc3339(session.expires_at_ms),
@@ -173,6 +175,7 @@ fn administrator_out(cluster: &ClusterState, found: &Versioned<Administrator>) -
         has_password: one.has_password(),
         has_oidc: !one.oidc_subject.is_empty(),
         sessions: sessions.collect(),
+        invitation_expires_at: invitation.map(|invitation| rfc3339(invitation.expires_at_ms)).unwrap_or_default(),
         name: one.name.clone(),
         role: one.role_name().to_owned(),
         certificate: one.certificate.clone(),

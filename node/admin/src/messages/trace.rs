@@ -416,6 +416,7 @@ fn one(id: &str) -> Result<Option<MessageId>, Status> {
 
 fn trace_out(record: TrackingRecord) -> TracedMessage {
     let events = record.events.into_iter().map(|event| v1::TraceEvent {
+        made_id: event.new_message().map(|id| id.to_string()).unwrap_or_default(),
         time: rfc3339(event.at_ms),
         event: words::event(event.event).into(),
         node: event.node,

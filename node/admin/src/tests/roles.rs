@@ -154,7 +154,7 @@ impl Site {
         // A change is made by confirming its review.
         let review = page.split_once("name=\"reviewed\" value=\"").and_then(|(_, rest)| rest.split_once('"'));
         match review {
-            Some((reviewed, _)) if status == 200 && form.contains("step=apply") => {
+            Some((reviewed, _)) if status == 200 && form.contains("step=confirm") => {
                 self.one_page(role, target, &format!("{form}&reviewed={}", reviewed.replace('+', "%2B"))).await
             }
             _ => (status, page),
@@ -329,7 +329,7 @@ async fn verdicts(
     }
     let mut verdicts = vec![site.by_grpc(role, call, &body).await, site.by_json(role, call, &body).await];
     if let Some((path, fields)) = form.split_once('?') {
-        let (step, tick) = (if dry_run { "review" } else { "apply" }, if accept_risk { "on" } else { "" });
+        let (step, tick) = (if dry_run { "review" } else { "confirm" }, if accept_risk { "on" } else { "" });
         let fields = format!("step={step}&reason=test&accept_risk={tick}&{fields}");
         verdicts.push(Verdict::of_http(site.page(role, &format!("POST {path}"), &fields).await));
     }

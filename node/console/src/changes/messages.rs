@@ -9,6 +9,7 @@ use posthouse_proto::v1;
 use super::call::{Call, Outcome, Verb};
 use super::plan::{Form, Plan, Undo};
 use crate::failure::Failure;
+use crate::pages::message;
 use crate::pages::queue::Selection;
 use crate::params::url;
 use crate::ui::command::Command;
@@ -59,8 +60,17 @@ fn queue_plan(visit: &Visit, word: &str, id: String) -> Result<Plan, Failure> {
 
 pub(super) async fn resend_form(visit: &Visit) -> Result<Form, Failure> {
     let hint = "such as the corrected address; empty: the recipients for which it failed";
+    let failed = match visit.params.text("id") {
+        "" => Vec::new(),
+        id => message::failed_recipients(visit, id).await?,
+    };
+    let each = failed.iter().map(|recipient| (recipient.as_str(), recipient.as_str()));
+    let choices = Vec::from_iter([("", "Choose…")].into_iter().chain(each).chain([("*", "All of them")]));
     let fields = html! {
-        @for name in ["id", "sender", "recipient", "client-ip"] { (hidden(visit, name, "")) }
+        @for name in ["id", "sender", "client-ip"] { (hidden(visit, name, "")) }
+        @if failed.len() > 1 {
+            (Field { choices: &choices, ..Field::new("recipient", "In place of", "it stays kept for the other recipients") }.needed().show(visit))
+        } @else { (hidden(visit, "recipient", "")) }
         (Field::new("deliver-to", "Send to", hint).show(visit))
     };
     Ok(Form::new("Send again", fields))
@@ -83,6 +93,7 @@ pub(super) async fn resend(visit: &Visit) -> Result<Plan, Failure> {
         "" => ("Send the failed messages again".to_owned(), url("/messages", &[("status", "kept")])),
         id => (format!("Send message {id} again"), url("/messages", &[("id", id)])),
     };
+    let replaced = if recipient.is_empty() { "its recipients".to_owned() } else { recipient.clone() };
     let letters =
         Some(v1::LetterFilter { id, sender, recipient, client_ip, status: "kept".to_owned(), ..Default::default() });
     // Outlook copies `Anna Berg <anna@partner.example>; `.
@@ -94,7 +105,7 @@ pub(super) async fn resend(visit: &Visit) -> Result<Plan, Failure> {
     }
     let checks = match deliver_to.as_slice() {
         [] => check(Tone::Good, "A message goes only to the recipients for which it failed."),
-        to => check(Tone::Warning, &format!("Each message goes to {} instead of its recipients.", to.join(", "))),
+        to => check(Tone::Warning, &format!("Each message goes to {} instead of {replaced}.", to.join(", "))),
     };
     let command = command.switch("all", is_all).option("deliver-to", &deliver_to.join(","));
     let request = v1::MessageResendRequest { letters, deliver_to, until_ms: i64::MAX, ..Default::default() };

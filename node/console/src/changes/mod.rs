@@ -32,7 +32,7 @@ use posthouse_policy::state::Task;
 
 use crate::failure::Failure;
 use crate::sitemap::Section;
-use crate::visit::{Page, Visit, handler};
+use crate::visit::{ChangeKind, Page, Visit, handler};
 
 /// An action with a form.
 macro_rules! asked {
@@ -44,7 +44,7 @@ macro_rules! asked {
 /// An action whose form shows an object, and whose plan gets only the controls that were touched.
 macro_rules! edited {
     ($($all:tt)*) => {
-        Action { is_edit: true, ..asked!($($all)*) }
+        Action { kind: ChangeKind::Edit, ..asked!($($all)*) }
     };
 }
 
@@ -56,7 +56,7 @@ macro_rules! linked {
             title: $title,
             section: Section::$section,
             role: Task::$task.role(),
-            is_edit: false,
+            kind: ChangeKind::Whole,
             form: None,
             plan: handler!($plan),
         }

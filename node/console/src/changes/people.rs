@@ -135,7 +135,12 @@ pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {
         false if person.has_token => "The token ends at once.",
         false => "The person's own password and certificate end at once.",
     };
-    let plan = removal(visit, "user", list_of(&person), effect, rpc::DeleteAdministrator)?;
+    let mut plan = removal(visit, "user", list_of(&person), effect, rpc::DeleteAdministrator)?;
+    if person.has_token && !(person.has_password || person.has_certificate || person.has_oidc) {
+        plan.title = format!("Remove token {}", person.name);
+        plan.done = format!("Token {} is removed", person.name);
+        plan.command = Command::new("api-token remove").argument(&person.name);
+    }
     let plan = with_derived_access(visit, Plan { undo: Undo::Impossible("This cannot be undone."), ..plan }).await?;
     Ok(Plan { if_revision: Some(person.revision), ..plan })
 }

@@ -17,7 +17,7 @@ use crate::ui::command::Command;
 use crate::ui::parts::check;
 use crate::ui::tested;
 use crate::ui::text::capital;
-use crate::visit::{Handler, Role, Visit};
+use crate::visit::{ChangeKind, Handler, Role, Visit};
 
 pub(crate) struct Action {
     pub(crate) path: &'static str,
@@ -25,8 +25,7 @@ pub(crate) struct Action {
     pub(crate) section: Section,
     /// The lowest role that the service lets do some of it.
     pub(crate) role: Role,
-    /// Its plan gets only the controls that were touched.
-    pub(super) is_edit: bool,
+    pub(super) kind: ChangeKind,
     /// `None`: the link to it says all.
     pub(super) form: Option<Handler<Form>>,
     pub(super) plan: Handler<Plan>,

@@ -151,13 +151,11 @@ pub(super) async fn add(visit: &Visit) -> Result<Plan, Failure> {
     let what = count(ranges.len() as u64, "range");
     let (request, command) = adding(visit, &connector, ranges)?;
     let (title, done) = (format!("Add {what} to {connector}"), format!("Added {what} to {connector}"));
-    Ok(Plan::new(
-        title,
-        done,
-        command,
-        Call::write(rpc::AddAllowlistEntries, request),
-        url("/connector", &[("name", &connector)]),
-    ))
+    let checks = html! { @if visit.params.text("ranges").contains('#') {
+        (check(Tone::Warning, "The text behind # is not kept. Each range gets the note of the field \"What they are\"."))
+    } };
+    let call = Call::write(rpc::AddAllowlistEntries, request);
+    Ok(Plan { checks, ..Plan::new(title, done, command, call, url("/connector", &[("name", &connector)])) })
 }
 
 pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {

@@ -14,7 +14,7 @@ use super::call::Call;
 use super::new_route::{UNTESTABLE, recipient_field};
 use super::plan::{Form, Plan};
 use crate::failure::Failure;
-use crate::pages::sending::routes::example;
+use crate::pages::sending::routes::test_recipient;
 use crate::params::{SecretField, url};
 use crate::ui::command::Command;
 use crate::ui::forms::{
@@ -42,8 +42,9 @@ const WORDED: [[&str; 3]; 11] = [
     ["max_connections_total", "Connections at once", ""],
 ];
 
-/// The beginnings of the settings on which a connection depends.
-const OF_CONNECTIONS: [&str; 6] = ["smart_hosts", "tls", "auth_", "oauth_", "source_addresses", "fqdn"];
+/// The beginnings of the settings on which the answers of the next hop depend.
+const OF_CONNECTIONS: [&str; 8] =
+    ["address_spaces", "smart_hosts", "tls", "auth_", "oauth_", "source_addresses", "fqdn", "rewrite_from"];
 
 /// The plan of a change. If it concerns the connection, its review has a test from every node, which can be overridden.
 async fn tested_plan(
@@ -53,11 +54,13 @@ async fn tested_plan(
     plan: impl FnOnce(Call) -> Plan,
 ) -> Result<Plan, Failure> {
     let changed = request.route.as_ref().map(json).unwrap_or_default();
+    let unset = json(&v1::Route::default());
     let is_set = |(name, value): (&String, &Value)| {
-        !value.is_null() && *value != "" && OF_CONNECTIONS.iter().any(|start| name.starts_with(start))
+        *value != unset[name] && OF_CONNECTIONS.iter().any(|start| name.starts_with(start))
     };
     let concerns_connection = request.auth_password.is_some()
         || request.oauth_secret.is_some()
+        || !visit.params.text("try").is_empty()
         || changed.as_object().is_some_and(|fields| fields.iter().any(is_set));
     let plan = plan(Call::write(rpc::PutRoute, request.clone()));
     if !concerns_connection {
@@ -72,7 +75,7 @@ async fn tested_plan(
     }
 
     let spaces = request.route.as_ref().and_then(|new| new.address_spaces.clone());
-    let domain = visit.params.or("try", &example(&spaces.or_else(|| present.address_spaces.clone()))).to_owned();
+    let domain = test_recipient(visit, &spaces.or_else(|| present.address_spaces.clone()));
     let test = v1::TestChangeRequest { route: Some(request), domain, ..Default::default() };
     match visit.send(rpc::TestChange, &test).await {
         Ok(reply) => {

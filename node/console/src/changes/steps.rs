@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::pages::clients::card;
 use crate::pages::nodes;
 use crate::pages::sending::dkim;
-use crate::params::{AT_FIRST, CARRIED, SecretField, url};
+use crate::params::{AT_FIRST, CARRIED, RETYPE, SecretField, url};
 use crate::submissions;
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, from_setup};
@@ -36,18 +36,19 @@ const QUERY_BYTES_MAX: usize = 4000;
 
 pub(super) async fn steps(visit: &Visit, action: &Action) -> Result<Page, Failure> {
     let shown = if visit.is_post { Shown::sent(&visit.params)? } else { None };
-    let mut visit = Visit { is_edit: action.is_edit, ..visit.clone() };
+    let mut visit = Visit { change: Some(action.kind), ..visit.clone() };
     if let Some(shown) = &shown {
         visit.params.complete(&shown.fields);
     }
     // So an edit keeps what another person has changed since its form was opened.
     let untouched = visit.params.untouched();
     visit.params.remove(|name| {
-        let is_of_steps = name.starts_with(AT_FIRST) || [shown::FIELD, submissions::FIELD].contains(&name);
-        is_of_steps || untouched.iter().any(|control| control == name)
+        let control = name.strip_prefix(AT_FIRST).unwrap_or(name);
+        [shown::FIELD, submissions::FIELD].contains(&name) || untouched.iter().any(|other| other == control)
     });
 
-    let confirmed = shown.filter(|_| visit.params.text("step") == "apply");
+    // Not `apply`: a node of 0.5.0 obeys that word, and would make the change without the reviewed fields.
+    let confirmed = shown.filter(|_| visit.params.text("step") == "confirm");
     let mut page = Box::pin(step(&visit, action, confirmed)).await?;
     if visit.is_post && page.address.is_none() {
         page.address = Some(address_for_history(&visit, action));
@@ -57,12 +58,13 @@ pub(super) async fn steps(visit: &Visit, action: &Action) -> Result<Page, Failur
 
 /// What Back and Reload open instead of an answer to a POST. Browsers keep it, so it has no secret.
 fn address_for_history(visit: &Visit, action: &Action) -> String {
-    let has_secret = SecretField::ALL.into_iter().any(|field| visit.typed_secret(field).is_some());
-    let needs_form = has_secret || !visit.params.files().is_empty() || visit.params.text("step") == "form";
+    let secret = SecretField::ALL.into_iter().find(|field| visit.typed_secret(*field).is_some());
+    let needs_form = secret.is_some() || !visit.params.files().is_empty() || visit.params.text("step") == "form";
     let step = if needs_form { "form" } else { "review" };
     // Empty fields stay, because they clear a setting.
-    let kept = visit.params.iter().filter(|(name, _)| *name != "step");
-    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(kept).append_pair("step", step).finish();
+    let kept = visit.params.iter().filter(|(name, _)| !["step", RETYPE].contains(name));
+    let fields = kept.chain(secret.map(|field| (RETYPE, field.name()))).chain([("step", step)]);
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
     if query.len() <= QUERY_BYTES_MAX {
         format!("{}?{query}", action.path)
     } else {
@@ -72,7 +74,7 @@ fn address_for_history(visit: &Visit, action: &Action) -> String {
 
 /// `confirmed` is the review that the visit confirms. Without it, nothing is changed.
 async fn step(visit: &Visit, action: &Action, confirmed: Option<Shown>) -> Result<Page, Failure> {
-    let is_past_form = matches!(visit.params.text("step"), "review" | "apply");
+    let is_past_form = matches!(visit.params.text("step"), "review" | "confirm");
     // A POST of a lower role goes on, and the service refuses it.
     if action.form.is_some() && !is_past_form || !visit.is_post && !visit.has(action.role) {
         return form(visit, action, None).await;
@@ -213,11 +215,11 @@ fn review(
                     label.choice { input type="checkbox" name="accept_risk" value="on" checked[options.accept_risk] required; span { "Override the open-relay guard. The history records it with my name." } }
                 }
                 // The reason is no part of the object, so it counts also if it is not touched.
-                (reason.show(&Visit { is_edit: false, ..visit.clone() }))
+                (reason.show(&Visit { change: None, ..visit.clone() }))
                 @if let Some(first) = &plan.first_command { (first) }
                 (command)
                 div.row {
-                    @if tried.is_ok() { button.primary name="step" value="apply" { (text(&plan.title)) } }
+                    @if tried.is_ok() { button.primary name="step" value="confirm" { (text(&plan.title)) } }
                     @else { button.primary name="step" value="review" { "Review with the override" } }
                     @if action.form.is_some() { button name="step" value="form" formnovalidate { "Back to the form" } }
                     // A new object has no page yet.

@@ -58,7 +58,8 @@ pub(super) fn form(visit: &Visit) -> Html {
                     "At least " (PASSPHRASE_LENGTH_MIN) " characters; the file cannot be read without it. "
                     "You must have signed in within ten minutes. The download causes an alert."
                 }
-                div.row { button { "Download a backup" } }
+                // A download does not load the page again.
+                div.row { button { "Download a backup" } a.small href=(if visit.path.starts_with("/setup") { "/setup" } else { "/backup" }) { "I have saved it" } }
             }
         }
     }

@@ -8,7 +8,7 @@ pub(crate) mod clients;
 pub(crate) mod exports;
 mod first_step;
 pub(crate) mod history;
-mod message;
+pub(crate) mod message;
 mod message_search;
 pub(crate) mod messages;
 pub(crate) mod messages_csv;

@@ -23,7 +23,11 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
         if let Some(newest) = newest {
             sessions = sessions.noted_at(&newest.created_at, |at| format!("the last at {at} from {}", newest.from));
         }
-        [Cell::text(or_dash(&logins(person))), sessions]
+        let mut ways = Cell::text(or_dash(&logins(person)));
+        if !person.invitation_expires_at.is_empty() {
+            ways = ways.noted_at(&person.invitation_expires_at, |at| format!("an invitation is open until {at}"));
+        }
+        [ways, sessions]
     };
     let list = List {
         file: "people.csv",

@@ -14,11 +14,12 @@ pub(crate) use super::setting_words::title;
 use super::setting_words::{hint, label};
 use super::text::{capital, text};
 use crate::failure::Failure;
-use crate::params::{AT_FIRST, SecretField};
-use crate::visit::Visit;
+use crate::params::{AT_FIRST, RETYPE, SecretField};
+use crate::visit::{ChangeKind, Visit};
 
 /// The choice that stands for an empty list.
 const NO_ENTRY: &str = "none";
+const RETYPE_HINT: &str = "type it again: it is not kept when the page is loaded again";
 
 /// A control with its label. It shows what was sent, so that a form that comes back with an error loses nothing.
 #[derive(Default)]
@@ -52,9 +53,11 @@ impl<'a> Field<'a> {
 
     pub(crate) fn show(&self, visit: &Visit) -> Html {
         // Other pages can have several forms, and one form must not get the password of another.
-        let is_in_change = visit.path.starts_with("/change/");
-        let typed_secret = if is_in_change { self.secret.and_then(|field| visit.typed_secret(field)) } else { None };
+        let typed_secret = visit.change.and(self.secret).and_then(|field| visit.typed_secret(field));
         let name = self.name;
+        if self.secret.is_some() && self.hint != RETYPE_HINT && visit.params.text(RETYPE) == name {
+            return Self { hint: RETYPE_HINT, is_needed: true, ..*self }.show(visit);
+        }
         let value = typed_secret.as_deref().or_else(|| visit.params.exact(name)).unwrap_or(self.value);
         // Several forms of one page can have a field of the same name.
         let hint = (!self.hint.is_empty() && !self.hint.eq_ignore_ascii_case(self.label))
@@ -95,7 +98,7 @@ pub(crate) fn shown_revision(revision: u64) -> Html {
 
 /// In the form of an edit, what the control `name` sends if nobody touches it.
 fn at_first(visit: &Visit, name: &str, values: &[&str]) -> Html {
-    html! { @if visit.is_edit { input type="hidden" name={ (AT_FIRST) (name) } value=(values.join("\n")); } }
+    html! { @if visit.change == Some(ChangeKind::Edit) { input type="hidden" name={ (AT_FIRST) (name) } value=(values.join("\n")); } }
 }
 
 /// Passes on that a change began in the setup, to which its result leads back.
@@ -134,11 +137,11 @@ fn tick_with(visit: &Visit, name: &str, label: &Html, [on, off]: [&str; 2], is_o
 
 /// A box for each of these values and labels.
 pub(crate) fn ticks(visit: &Visit, name: &str, choices: &[(&str, String)], present: &[&str]) -> Html {
-    let sent = visit.params.ticked(name);
+    let is_ticked = |value: &str| visit.params.chosen(name, value).unwrap_or_else(|| present.contains(&value));
     let ticked_at_first = choices.iter().map(|(value, _)| *value).filter(|value| present.contains(value));
     html! {
         @for (value, label) in choices {
-            label.choice { input type="checkbox" name=(name) value=(value) checked[sent.as_deref().unwrap_or(present).contains(value)]; span { (text(label)) } }
+            label.choice { input type="checkbox" name=(name) value=(value) checked[is_ticked(value)]; span { (text(label)) } }
         }
         input type="hidden" name=(name) value="";
         (at_first(visit, name, &Vec::from_iter(ticked_at_first.chain([""]))))

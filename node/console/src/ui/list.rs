@@ -140,12 +140,16 @@ impl List<'_> {
                 @if end < matching.len() { a href=(visit.here(&[("skip", &end.to_string())])) { "Next" } }
             }
         });
+        let title = match visit.params.text("find") {
+            "" => self.title.to_owned(),
+            _ => format!("{}: {} found", self.title, matching.len()),
+        };
         let table = Table {
             empty: if self.rows.is_empty() { self.empty } else { "No row matches." },
             control: (!self.rows.is_empty()).then_some(control),
             head: Some(html! { @for name in self.headings { (sorting_heading(visit, name)) } }),
             foot,
-            ..Table::new(self.title, self.headings, matching.iter().take(end).skip(skip).map(row))
+            ..Table::new(&title, self.headings, matching.iter().take(end).skip(skip).map(row))
         };
         Ok(html! { (table) })
     }

@@ -7,7 +7,7 @@ use posthouse_proto::v1::{self, ObjectDiff};
 use posthouse_proto::words::GapCause;
 use posthouse_proto::words::ObjectChange;
 
-use super::text::{capital, count, sentence, text};
+use super::text::{capital, count, moment, sentence, text};
 use crate::failure::Failure;
 use crate::params::url;
 use crate::visit::Visit;
@@ -93,7 +93,7 @@ pub(crate) fn gap(unreachable: &[String], missing: &str) -> Html {
 /// records have expired is a remark, and no warning.
 pub(crate) fn record_gaps(gaps: &[v1::RecordGap], unreachable: &[String], missing: &str) -> Html {
     let (expired, gaps): (Vec<_>, Vec<_>) = gaps.iter().cloned().partition(|gap| gap.cause() == GapCause::Expired);
-    let words = posthouse_client::messages::gaps_in_words(&gaps, super::text::moment).join("; ");
+    let words = posthouse_client::messages::gaps_in_words(&gaps, moment).join("; ");
     let warning = match (gaps.as_slice(), unreachable) {
         ([], _) => gap(unreachable, missing),
         (_, []) => answer(Tone::Warning, "The records have a gap.", &format!("{words}. {missing}")),
@@ -102,7 +102,7 @@ pub(crate) fn record_gaps(gaps: &[v1::RecordGap], unreachable: &[String], missin
     html! {
         (warning)
         @if let Some(end) = expired.iter().map(|gap| &gap.to).max() {
-            p.muted.small { "Records before " (super::text::moment(end)) " were deleted because of their age." }
+            p.muted.small { "Records before " (moment(end)) " were deleted because of their age." }
         }
     }
 }
@@ -263,16 +263,25 @@ pub(crate) fn post_button(visit: &Visit, label: &str, path: &str, name: &str) ->
     }
 }
 
+/// A stored value as people read it.
+fn stored_value(object: &str, field: &str, stored: &str) -> String {
+    if field.ends_with("_at_ms") {
+        return moment(&stored.parse().map(posthouse_runtime::clock::rfc3339).unwrap_or_default());
+    }
+    match (serde_json::from_str::<Vec<String>>(stored), stored.matches("-----BEGIN CERTIFICATE").count()) {
+        (Ok(entries), _) if !entries.is_empty() => entries.join(", "),
+        (_, 0) => value(object, field, stored),
+        (_, certificates) => count(certificates as u64, "certificate"),
+    }
+}
+
 /// What a change makes of each object.
 pub(crate) fn differences(objects: &[ObjectDiff]) -> Html {
     let name = |object: &str| match object.split('/').collect::<Vec<_>>().as_slice() {
         ["allowlist", connector, range @ ..] => format!("{} in connector {connector}", range.join("/")),
         _ => capital(&object.replacen('/', " ", 1)),
     };
-    let value = |object: &str, field: &str, stored: &str| match serde_json::from_str::<Vec<String>>(stored) {
-        Ok(entries) if !entries.is_empty() => entries.join(", "),
-        _ => value(object, field, stored),
-    };
+    let label = |field: &str| field.trim_end_matches("_ms").replace("sealed_", "").replace(['_', '.'], " ");
     html! {
         @if !objects.is_empty() {
             ul.checks aria-label="Differences" {
@@ -286,8 +295,8 @@ pub(crate) fn differences(objects: &[ObjectDiff]) -> Html {
                 }
                         @for field in object.fields.iter().filter(|_| object.change() == ObjectChange::Changed) {
                             br;
-                            (field.field.replace('_', " ")) ": " (text(&value(&object.object, &field.field, &field.before)))
-                            " → " (text(&value(&object.object, &field.field, &field.after)))
+                            (label(&field.field)) ": " (text(&stored_value(&object.object, &field.field, &field.before)))
+                            " → " (text(&stored_value(&object.object, &field.field, &field.after)))
                         }
                     } }
                 }

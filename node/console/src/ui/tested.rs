@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use maud::{Html, html};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1;
+use posthouse_proto::words::TestStage;
 
 use super::command::Command;
 use super::parts::{answer, check, gap, post_button};
@@ -30,8 +31,13 @@ pub(crate) fn fate_of_mail(reply: &v1::TestReply) -> &'static str {
     let has_other_host =
         |failed: &v1::TestResult| reply.results.iter().any(|other| other.ok && other.node == failed.node);
     let mut failures = reply.results.iter().filter(|result| !result.ok);
-    if failures.clone().any(|failed| failed.is_returned) {
-        "The cluster would accept this change, but such messages would fail, also those that wait now."
+    let has_passed = |node: &String| reply.results.iter().all(|result| result.ok || result.node != *node);
+    let has_working_node = reply.results.iter().any(|result| has_passed(&result.node));
+    if has_working_node && failures.clone().all(|failed| failed.failed_at() != TestStage::Login) {
+        "Messages would take a detour through a node that has passed."
+    } else if failures.clone().any(|failed| failed.is_returned) {
+        "The cluster would accept this change, but such messages would fail, also those that wait now. \
+         If only the recipient of the test is refused, go back and name another recipient."
     } else if failures.all(has_other_host) {
         "Messages would take the smart hosts that have passed."
     } else {
@@ -43,7 +49,8 @@ pub(crate) fn fate_of_mail(reply: &v1::TestReply) -> &'static str {
 pub(crate) fn checks(reply: &v1::TestReply) -> Html {
     html! {
         @for result in &reply.results {
-            (check(if result.ok { Tone::Good } else { Tone::Bad }, &format!("{}, {}: {}", result.node, result.server, result.detail)))
+            @let server = if result.detail.contains(&result.server) { String::new() } else { format!(", {}", result.server) };
+            (check(if result.ok { Tone::Good } else { Tone::Bad }, &format!("{}{server}: {}", result.node, result.detail)))
         }
         @for node in &reply.unreachable { (check(Tone::Warning, &format!("{node} was not tested."))) }
         @for warning in &reply.warnings { (check(Tone::Warning, &capital(warning))) }

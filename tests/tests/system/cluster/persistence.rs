@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use posthouse_tests::clients::dialog::Dialog;
+use posthouse_tests::clients::visitor::CONSOLE;
 use posthouse_tests::cluster::NodeAddresses;
 use posthouse_tests::{Ability, Device, Outcome, TestCluster, binary, free_port, http_get, needs, try_http_get, until};
 
@@ -181,7 +182,7 @@ fn a_damaged_message_is_replaced_by_its_copy() {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn damaged_messages_go_to_quarantine() {
-    let mut cluster = TestCluster::start();
+    let mut cluster = TestCluster::start_with(CONSOLE);
     // Otherwise their copies replace them.
     cluster.make_no_copies();
     cluster.ctl.ok(&["route", "remove", "default", "--yes"]);
@@ -236,7 +237,9 @@ fn damaged_messages_go_to_quarantine() {
     let story = cluster.ctl.ok(&["message", "show", id]);
     assert!(story.contains("released") && story.contains("the disk was mended"), "{story}");
 
-    cluster.ctl.ok(&["queue", "quarantine", "delete", id, "--yes"]);
+    let fields = [("verb", "delete"), ("id", id), ("step", "confirm")];
+    let result = cluster.invited("anna", "admin").post("/change/quarantine", &fields);
+    assert_eq!(result.has(200, &["1 message deleted"]).commands(), [format!("queue quarantine delete {id}")]);
     assert!(aside(&cluster).is_empty());
     let status = cluster.ctl.json(&["cluster", "status"]);
     assert!(!status["warnings"].to_string().contains("quarantine"), "{status}");

@@ -41,14 +41,14 @@ fn takes_a_backup(cluster: &TestCluster, token: &str) -> bool {
 
 /// Makes a change in the console, and returns the secret that its result shows.
 fn made(person: &Visitor, change: &str, name: &str) -> String {
-    let fields = [("name", name), ("role", "admin"), ("expires", "never"), ("step", "apply")];
+    let fields = [("name", name), ("role", "admin"), ("expires", "never"), ("step", "confirm")];
     person.post(&format!("/change/{change}"), &fields).has(200, &[]).all("<samp id=[^>]*>([^<]*)").remove(0)
 }
 
 /// Presses the button of a review.
 fn confirm(person: &Visitor, path: &str, review: &Page) -> Page {
     let fields = untouched(review);
-    person.post(path, &[borrowed(&fields), vec![("step", "apply")]].concat())
+    person.post(path, &[borrowed(&fields), vec![("step", "confirm")]].concat())
 }
 
 /// Follows the link with this label.
@@ -70,7 +70,7 @@ fn a_removal_ends_what_stems_from_the_person(cluster: &TestCluster) {
     let (token, invitation) = (made(&anna, "new-token", "nightly"), made(&anna, "invite", "friend"));
     let request = json!({"name": "spare", "role": "admin", "create": true, "new_token": true});
     let of_token = call(cluster, &token, "PutAdministrator", &request).all("\"token\":\"([^\"]*)").remove(0);
-    anna.post("/change/add-machine", &[("step", "apply")]).has(200, &["setup --join"]);
+    anna.post("/change/add-machine", &[("step", "confirm")]).has(200, &["setup --join"]);
     let unrelated = super::site::token(cluster, "monitoring", "admin");
 
     let before = last_change(ctl);
@@ -123,7 +123,8 @@ fn each_interface_ends_access_unless_it_is_kept(cluster: &TestCluster) {
             ctl.says(&format!("user enable {name}"), 0, &[]);
 
             (request["name"], request["options"]) = (json!(name), json!({"keep_access": keeps}));
-            let fields = [("name", &*name), field, ("keep_access", if keeps { "true" } else { "" }), ("step", "apply")];
+            let fields =
+                [("name", &*name), field, ("keep_access", if keeps { "true" } else { "" }), ("step", "confirm")];
             let flag = if keeps { "--keep-access" } else { "" };
             let said = match interface {
                 "command" => ctl.says(format!("{verb} {name} {flag} {flags}").trim_end(), 0, &[]),
@@ -156,7 +157,7 @@ fn the_invitation_that_set_the_password_counts(cluster: &TestCluster) {
 fn the_console_ends_what_it_has_reviewed(cluster: &TestCluster) {
     let (bert, carl) = (cluster.invited("bert", "admin"), cluster.invited("carl", "admin"));
     let first = made(&bert, "new-token", "first");
-    bert.post("/change/new-login", &[("user", "scan@corp.example"), ("step", "apply")]).has(200, &[]);
+    bert.post("/change/new-login", &[("user", "scan@corp.example"), ("step", "confirm")]).has(200, &[]);
     let url = format!("https://localhost:{}/hook", free_port());
     let alert = json!({"alert": {"name": "berts"}, "url": url, "create": true});
     call(cluster, &first, "PutAlert", &alert).has(200, &[]);
@@ -202,7 +203,7 @@ fn a_changed_object_is_reviewed_again(cluster: &TestCluster) {
 fn a_lower_role_ends_what_is_above_it(cluster: &TestCluster) {
     let (ctl, dora) = (&cluster.ctl, cluster.invited("dora", "admin"));
     let token = made(&dora, "new-token", "of-dora");
-    dora.post("/change/new-token", &[("name", "doras-graphs"), ("role", "viewer"), ("step", "apply")]).has(200, &[]);
+    dora.post("/change/new-token", &[("name", "doras-graphs"), ("role", "viewer"), ("step", "confirm")]).has(200, &[]);
     let named =
         ["token of-dora (admin), made by dora, has ended", "doras-graphs (viewer), made by dora, keeps working"];
     ctl.says("user set dora --role operator", 0, &named);
@@ -236,8 +237,8 @@ fn a_leaked_password_of_a_device_ends_at_once(cluster: &TestCluster) {
         call(cluster, &tester, "TestCredential", &request).body.contains("\"ok\":true")
     };
     let shown = |result: Page| result.has(200, &[]).all("id=\"password\"[^>]*>([^<]*)").remove(0);
-    let rotate = || shown(fritz.post(ROTATE, &[("user", "erp@corp.example"), ("step", "apply")]));
-    let first = shown(fritz.post("/change/new-login", &[("user", "erp@corp.example"), ("step", "apply")]));
+    let rotate = || shown(fritz.post(ROTATE, &[("user", "erp@corp.example"), ("step", "confirm")]));
+    let first = shown(fritz.post("/change/new-login", &[("user", "erp@corp.example"), ("step", "confirm")]));
 
     let second = rotate();
     assert!(is_valid(&first));
@@ -293,7 +294,7 @@ fn one_action_is_one_entry(cluster: &TestCluster) {
     assert!(entries.len() == expected.len() && entries.iter().zip(expected).all(is_like), "{entries:#?}");
 
     (0..3).for_each(|_| _ = hans.get("/audit").has(403, &[]));
-    hans.post("/change/queue", &[("verb", "release"), ("domain", "slow.example"), ("step", "apply")]).has(403, &[]);
+    hans.post("/change/queue", &[("verb", "release"), ("domain", "slow.example"), ("step", "confirm")]).has(403, &[]);
     cluster.stranger(0).post("/sign-in", &[("user", "hans"), ("password", "wrong")]);
     let refused = ["not permitted page=\"/audit\" 3", "not permitted page=\"/change/queue\" 1"];
     assert_eq!(trail("hans"), [refused[0], refused[1], "sign-in method=password 1"]);
@@ -322,7 +323,7 @@ fn the_last_admin_stays(cluster: &TestCluster) {
         ("invite", ("end_password", "true")),
         ("settings", ("set.console_passwords", "false")),
     ] {
-        let fields = [("name", "ida"), field, ("step", "apply")];
+        let fields = [("name", "ida"), field, ("step", "confirm")];
         ida.post(&format!("/change/{change}"), &fields).has(422, &["No admin would be left"]);
     }
     call(cluster, &token, "DeleteAdministrator", &json!({"name": "ida"})).has(422, &["PH-USER-006"]);
@@ -338,7 +339,7 @@ fn of_two_admins_one_stays(cluster: &TestCluster) {
     cluster.own_ctl(0).says("user remove ida", 0, &[]);
     let statuses = std::thread::scope(|scope| {
         let threads = [(&paul, "rita"), (&rita, "paul")].map(|(person, other)| {
-            let fields = [("name", other), ("verb", "disable"), ("step", "apply")];
+            let fields = [("name", other), ("verb", "disable"), ("step", "confirm")];
             scope.spawn(move || person.post("/change/user", &fields).status)
         });
         threads.map(|thread| thread.join().unwrap())

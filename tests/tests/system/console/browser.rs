@@ -179,3 +179,16 @@ fn markup_of_devices_is_shown_as_text() {
     send_markup(&cluster);
     run(&cluster, "pages.cjs", &["markup"]);
 }
+
+#[test]
+#[ignore = "extended: needs a browser"]
+fn a_verdict_follows_the_cluster_under_the_focus() {
+    needs!("chromium", "node", "curl", tools().join("node_modules/playwright-core"));
+    let mut cluster = TestCluster::start_with(CONSOLE);
+    let signal = cluster.path().join("focused");
+    let mut script = command(&cluster, "upkeep.cjs", json!({})).arg("watch").arg(&signal).spawn().unwrap();
+    let is_ready = || (signal.exists() || script.try_wait().unwrap().is_some()).then_some(());
+    until(Duration::from_secs(180), "the reader has clicked the table", is_ready);
+    cluster.kill_node(2);
+    assert!(script.wait().unwrap().success());
+}

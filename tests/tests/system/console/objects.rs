@@ -27,7 +27,7 @@ impl Site {
     /// Opens the review at this address, and confirms it.
     fn confirm(&self, address: &str, review_says: &str) -> Page {
         let fields = untouched(self.admin.get(address).has(200, &[review_says]));
-        self.admin.post(address.split('?').next().unwrap(), &[borrowed(&fields), vec![("step", "apply")]].concat())
+        self.admin.post(address.split('?').next().unwrap(), &[borrowed(&fields), vec![("step", "confirm")]].concat())
     }
 
     /// Sends the whole form of the connector `hall`, with these controls changed.
@@ -92,12 +92,12 @@ fn plain_choices_change_only_their_settings(site: &Site) {
         (&[("recipients_per_day", "9")], "rights", json!(["anonymous:bypass_message_size_limit"])),
         (&[("recipients_per_day", "")], "recipients_per_day", json!(0)),
     ] {
-        site.edit("apply", choices).has(200, &["is changed"]);
+        site.edit("confirm", choices).has(200, &["is changed"]);
         assert_eq!(stored(setting), expected, "{choices:?}");
     }
     let form = untouched(&site.admin.get("/change/edit-connector?name=hall"));
     assert!(borrowed(&form).contains(&("relay", "internal")), "{form:?}");
-    site.edit("apply", &[("max_message_size", "1MB"), ("set.max_message_size", "2MB")]).has(400, &["changed twice"]);
+    site.edit("confirm", &[("max_message_size", "1MB"), ("set.max_message_size", "2MB")]).has(400, &["changed twice"]);
     let csv = site.admin.get("/connectors?csv=connectors.csv&find=submissions").body;
     assert!(csv.contains(",465,always,"), "{csv}");
 }
@@ -150,7 +150,7 @@ fn a_list_is_searched_sorted_and_exported(site: &Site) {
     assert_eq!(site.admin.get("/aliases?csv=aliases.csv").body.lines().count(), 61);
     let form = untouched(&site.admin.get("/change/edit-alias?pattern=user10"));
     let edit =
-        |to| site.admin.post("/change/edit-alias", &[vec![("step", "apply"), ("to", to)], borrowed(&form)].concat());
+        |to| site.admin.post("/change/edit-alias", &[vec![("step", "confirm"), ("to", to)], borrowed(&form)].concat());
     edit("discard").has(200, &["is saved", "--discard"]);
     edit("reject").has(409, &["Another person has changed this"]);
     site.confirm("/change/remove-alias?pattern=user10", "would accept").has(200, &["is removed"]);
@@ -174,7 +174,7 @@ fn an_alert_is_tested_first_and_keeps_its_secret(site: &Site) {
     review.has(200, &["accepted a test from every node"]);
     assert!(!(review.all("data-address=\"([^\"]*)").concat() + &review.text()).contains("s3cret"));
     assert_eq!(site.cluster.ctl.json(&["alert", "list"])["alerts"], json!([]));
-    step("apply", &receiver.url()).has(200, &["is saved"]);
+    step("confirm", &receiver.url()).has(200, &["is saved"]);
     site.admin.post("/alerts/test", &[("name", "chat")]).has(200, &["accepted a test from every node"]);
     for path in ["/alerts", "/change/edit-alert?name=chat", "/history", "/audit"] {
         assert!(!site.admin.get(path).has(200, &["chat"]).body.contains("s3cret"), "{path}");

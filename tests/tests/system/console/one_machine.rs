@@ -148,7 +148,7 @@ fn the_first_step_makes_the_administrator(site: &mut Site) {
 
 fn the_line_for_a_machine_works_once_within_an_hour(site: &Site) {
     site.admin.get("/nodes").has(200, &["Add a machine"]);
-    let result = site.admin.post("/change/add-machine", &[("step", "apply")]);
+    let result = site.admin.post("/change/add-machine", &[("step", "confirm")]);
     assert!(!result.has(200, &["sudo posthouse setup --join\n", "\nPHJ1-"]).body.contains("--replaces"));
     let token = site.ctl.json(&["cluster", "join-token", "list"])["tokens"][0].take();
     assert!(token["role"] == "voter" && token["uses_left"] == 1 && token["created_by"] == "anna", "{token}");
@@ -163,7 +163,7 @@ fn the_setup_names_the_server(site: &Site) {
 fn files_are_taken_as_a_ca_delivers_them(site: &Site) {
     site.shell(FILES_OF_CA);
     let files = ["chain.p7b", "smtp.key", "smtp.cer"].map(|name| site.dir.path().join(name));
-    let result = site.admin.upload("/change/import-certificate", &[("step", "apply")], &files);
+    let result = site.admin.upload("/change/import-certificate", &[("step", "confirm")], &files);
     let line = result.has(200, &["default is imported"]).commands().pop().unwrap();
     site.get_unchecked("/setup").has(200, &["2 of 9"]);
 
@@ -174,7 +174,8 @@ fn files_are_taken_as_a_ca_delivers_them(site: &Site) {
 }
 
 fn a_device_that_checks_the_certificate_can_use_its_card(site: &Site) {
-    let card = site.post_by_name("/change/allow", &[("address", "127.0.31.7"), ("note", "Scanner"), ("step", "apply")]);
+    let card =
+        site.post_by_name("/change/allow", &[("address", "127.0.31.7"), ("note", "Scanner"), ("step", "confirm")]);
     assert!(!card.has(200, &["SMTP server"]).text().contains("is only"));
     let [name, address, port] =
         ["server", "address", "port"].map(|id| card.all(&format!("id=\"{id}\">(?:<bdi>)?([^<]*)")).remove(0));
@@ -187,7 +188,7 @@ fn a_device_that_checks_the_certificate_can_use_its_card(site: &Site) {
 }
 
 fn an_invitation_has_the_origin_in_use(site: &Site) {
-    let result = site.post_by_name("/change/invite", &[("name", "bert"), ("role", "viewer"), ("step", "apply")]);
+    let result = site.post_by_name("/change/invite", &[("name", "bert"), ("role", "viewer"), ("step", "confirm")]);
     let link = result.all("id=\"link\">([^<]*)").remove(0);
     assert!(link.starts_with(&format!("https://{NAME}:{}/invitation#", site.console_port)), "{link}");
     site.post_by_name("/invitation", &[("link", &link), ("password", &password("bert"))]).has(303, &[]);

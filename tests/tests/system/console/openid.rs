@@ -143,7 +143,7 @@ fn names_can_be_told_apart(site: &Site) {
 fn a_withdrawn_role_ends_its_sessions(site: &Site) {
     let (ctl, sign_in) = (&site.cluster.ctl, |role: &str| site.sign_in(&json!({"sub": "adfs", "roles": role})));
     let (first, other) = (sign_in("Posthouse.Admin").0, site.sign_in(&json!({"sub": "иван"})).0);
-    let token = [("name", "of-eva"), ("role", "admin"), ("step", "apply")];
+    let token = [("name", "of-eva"), ("role", "admin"), ("step", "confirm")];
     first.post("/change/new-token", &token).has(200, &["is created"]);
     assert!(!sign_in("Other").1.has(403, &[]).text().contains("user invite"));
     ctl.says("user show eva@corp.example", 0, &["no_role"]);

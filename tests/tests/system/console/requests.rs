@@ -34,7 +34,7 @@ fn the_console_is_safe_and_names_its_gaps() {
     }
 }
 
-const DOMAIN: [(&str, &str); 3] = [("step", "apply"), ("name", "new.example"), ("type", "authoritative")];
+const DOMAIN: [(&str, &str); 3] = [("step", "confirm"), ("name", "new.example"), ("type", "authoritative")];
 
 fn only_its_own_pages_send_forms(Site { cluster, admin }: &Site) {
     let own = format!("Origin: {}", admin.origin);
@@ -185,7 +185,7 @@ fn without_a_quorum_sessions_only_read(Site { cluster, admin }: &mut Site) {
     });
     page.has(200, &["printers"]);
     admin.get("/").has(200, &["n2 and n3 did not answer"]);
-    admin.post("/change/remove-domain", &[("step", "apply"), ("name", "corp.example")]).has(503, &["PH-RAFT"]);
+    admin.post("/change/remove-domain", &[("step", "confirm"), ("name", "corp.example")]).has(503, &["PH-RAFT"]);
     let refused = cluster.stranger(0).post("/sign-in", &[("user", "anna"), ("password", &password("anna"))]);
     assert!(!refused.has(503, &["Sign-ins wait until most nodes are back."]).text().contains("recover"));
     let signed_out = admin.post("/sign-out", &[]);

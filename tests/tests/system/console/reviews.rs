@@ -85,7 +85,7 @@ impl Site {
     }
 
     fn confirm(&self, path: &str, review: &Page) -> Page {
-        self.admin.post(path, &[borrowed(&untouched(review)), vec![("step", "apply")]].concat())
+        self.admin.post(path, &[borrowed(&untouched(review)), vec![("step", "confirm")]].concat())
     }
 }
 

@@ -113,7 +113,7 @@ fn post(visitor: &Visitor, path: &str, form: &str) -> Page {
 fn every_route_with_every_role(site: &Site) {
     let ctl = &site.cluster.ctl;
     let with_login =
-        "step=apply&name=with-login&domains=login.example&hosts=localhost:1&tls=verified&user=a&password=b";
+        "step=confirm&name=with-login&domains=login.example&hosts=localhost:1&tls=verified&user=a&password=b";
     post(&site.people[3], "/change/new-route", with_login).has(200, &["is added"]);
     let reader = "dn: cn=svc,dc=corp,dc=example\nobjectClass: person\ncn: svc\nsn: svc\nuserPassword: secret\n";
     let slapd = Slapd::start(&site.cluster.path().join("ldap"), reader);
@@ -130,9 +130,9 @@ fn every_route_with_every_role(site: &Site) {
         ("new-dkim-key", "domain=corp.example&algorithm=ed25519"),
         ("new-dkim-key", "domain=corp.example&algorithm=ed25519&selector=next&rotate=true"),
     ] {
-        post(&site.people[3], &format!("/change/{change}"), &format!("step=apply&{form}")).has(200, &["Continue"]);
+        post(&site.people[3], &format!("/change/{change}"), &format!("step=confirm&{form}")).has(200, &["Continue"]);
     }
-    post(&site.people[1], "/change/allow", "step=apply&connector=printers&address=127.0.46.1&note=Plotter")
+    post(&site.people[1], "/change/allow", "step=confirm&connector=printers&address=127.0.46.1&note=Plotter")
         .has(200, &[]);
     let before = last_change(ctl);
     let routes = site.people[0].get("/roles").all(">(\\w+</td><td[^>]*><code>[^<]*)</code>");
@@ -153,15 +153,15 @@ fn every_route_with_every_role(site: &Site) {
                 "GET" => visitor.get(&format!("{path}?step={step}&{form}")),
                 _ => post(visitor, path, &format!("step={step}&{form}")),
             };
-            let stranger = ask(&site.cluster.stranger(0), "apply");
+            let stranger = ask(&site.cluster.stranger(0), "confirm");
             assert!(stranger.header("location").starts_with("/sign-in") && stranger.body.is_empty(), "{route}");
             // A secret is not taken from an address.
             if (method, path) == ("GET", "/change/route-secret") {
                 continue;
             }
             for (rank, visitor) in site.people.iter().enumerate() {
-                // Not even `apply` changes anything by GET, or above one's role.
-                let page = ask(visitor, if method == "POST" && rank >= lowest { "review" } else { "apply" });
+                // Not even `confirm` changes anything by GET, or above one's role.
+                let page = ask(visitor, if method == "POST" && rank >= lowest { "review" } else { "confirm" });
                 let expected = match path {
                     _ if rank < lowest => 403,
                     "/search" | "/setup/test-message" => 303,
@@ -192,12 +192,12 @@ fn every_route_with_every_role(site: &Site) {
 fn the_helpdesk_adds_single_devices(site: &Site) {
     let (ctl, helpdesk) = (&site.cluster.ctl, &site.people[1]);
     ctl.says("connector create erp --template anonymous-relay --from 127.0.60.1", 0, &[]);
-    let allow = |form: &str| post(helpdesk, "/change/allow", &format!("step=apply&{form}"));
+    let allow = |form: &str| post(helpdesk, "/change/allow", &format!("step=confirm&{form}"));
     allow("address=127.0.44.2&connector=erp&note=Printer").has(403, &["helpdesk_connectors"]);
     allow("address=127.0.44.0/30&connector=printers&note=Printer").has(400, &["address is not valid"]);
     allow("address=127.0.44.2&connector=printers").has(400, &["\"What it is\" is empty"]);
-    post(helpdesk, "/change/add-ranges", "step=apply&connector=printers&ranges=127.0.44.0/30&note=All").has(403, &[]);
-    post(helpdesk, "/change/queue", "step=apply&verb=retry&domain=slow.example").has(403, &[]);
+    post(helpdesk, "/change/add-ranges", "step=confirm&connector=printers&ranges=127.0.44.0/30&note=All").has(403, &[]);
+    post(helpdesk, "/change/queue", "step=confirm&verb=retry&domain=slow.example").has(403, &[]);
 
     allow("address=127.0.44.2&connector=printers&note=Printer&ticket=T-7").has(200, &["127.0.44.2 is allowed"]);
     let own = last_change(ctl);
@@ -213,7 +213,7 @@ fn the_helpdesk_adds_single_devices(site: &Site) {
     assert_eq!(["127.0.44.3", "127.0.61.1", "127.0.63.1", "127.0.62.1"].map(status), [403, 403, 403, 200]);
     allow("address=127.0.61.1&connector=printers&note=Printer").has(403, &["in 127.0.61.0/24 of connector apps"]);
     ctl.ok(&["allowlist", "add", "printers", "127.0.48.0/24"]);
-    let undo = |revision: u64| post(helpdesk, "/change/undo", &format!("step=apply&revision={revision}"));
+    let undo = |revision: u64| post(helpdesk, "/change/undo", &format!("step=confirm&revision={revision}"));
     undo(last_change(ctl)).has(403, &["needs operator"]);
     undo(own).has(200, &["is undone"]);
     assert!(!ctl.says("allowlist list printers", 0, &["127.0.48.0/24"]).contains("127.0.44.2"));
@@ -222,12 +222,12 @@ fn the_helpdesk_adds_single_devices(site: &Site) {
 fn only_an_admin_is_offered_the_override_of_the_guard(site: &Site) {
     let [.., operator, admin] = &site.people;
     let wide = "connector=printers&ranges=10.0.0.0/8&reason=Migration";
-    let refused = post(operator, "/change/add-ranges", &format!("step=apply&{wide}"));
+    let refused = post(operator, "/change/add-ranges", &format!("step=confirm&{wide}"));
     assert!(!refused.has(422, &["PH-ALLOW-007", "ask an admin"]).text().contains("Override"));
-    post(operator, "/change/add-ranges", &format!("step=apply&accept_risk=on&{wide}")).has(403, &["needs admin"]);
-    post(admin, "/change/add-ranges", &format!("step=apply&{wide}")).has(422, &["Override the open-relay guard"]);
+    post(operator, "/change/add-ranges", &format!("step=confirm&accept_risk=on&{wide}")).has(403, &["needs admin"]);
+    post(admin, "/change/add-ranges", &format!("step=confirm&{wide}")).has(422, &["Override the open-relay guard"]);
     assert!(!admin.get(&format!("/change/add-ranges?step=review&accept_risk=on&{wide}")).body.contains(" checked"));
-    post(admin, "/change/add-ranges", &format!("step=apply&accept_risk=on&{wide}")).has(200, &["--accept-risk"]);
+    post(admin, "/change/add-ranges", &format!("step=confirm&accept_risk=on&{wide}")).has(200, &["--accept-risk"]);
     admin.get("/history").has(200, &["10.0.0.0/8", "guard"]);
     site.cluster.ctl.ok(&["history", "undo", "last", "--yes"]);
 }

@@ -117,7 +117,7 @@ fn no_answer_has_a_marked_secret() {
     }
     let has_hidden = |part: &str| site.answers.iter().any(|(_, answer)| answer.contains(part));
     assert!(has_hidden(r#""field":"auth.sealed_password","before":"<hidden>","after":"<hidden>""#));
-    assert!(has_hidden("auth.sealed password: "), "the console has shown no such change");
+    assert!(has_hidden("auth password: "), "the console has shown no such change");
 }
 
 fn fill_all(site: &mut Site, round: &str, create: bool) {

@@ -93,7 +93,7 @@ fn the_first_day_needs_no_shell() {
 fn a_cluster_without_a_route_leads_to_the_setup(site: &Site) {
     let ctl = &site.cluster.ctl;
     assert_eq!(site.sign_in(site.cluster.stranger(0)).1, "/");
-    site.admin.post("/change/delete-route", &[("name", "default"), ("step", "apply")]).has(200, &["is deleted"]);
+    site.admin.post("/change/delete-route", &[("name", "default"), ("step", "confirm")]).has(200, &["is deleted"]);
     assert_eq!(site.sign_in(site.cluster.stranger(0)).1, "/setup");
     site.admin.get("/setup").has(200, &["No postmaster is set", "2 of 9 steps"]);
     site.admin.post("/setup/basics", &[("time_zone", "UTC"), ("postmaster", "it@corp.example")]).has(303, &[]);
@@ -138,11 +138,11 @@ fn a_failed_test_names_its_step_and_saves_nothing(site: &Site) {
 
 fn all_mail_changes_the_route_in_use(site: &Site) {
     let ctl = &site.cluster.ctl;
-    site.microsoft(&site.admin, "apply", &[("seen", "1")]).has(409, &["after you opened this form"]);
+    site.microsoft(&site.admin, "confirm", &[("seen", "1")]).has(409, &["after you opened this form"]);
     let review = site.microsoft(&site.admin, "review", &[("name", "m365")]);
     let command = review.has(200, &["All 3 nodes passed", "Change route default"]).commands().remove(0);
     site.provider.behave(Manners { refusal: Some("535 5.7.3 Wrong"), ..Manners::default() });
-    site.microsoft(&site.admin, "apply", &[("mailbox.secret", "wrong")]).has(200, &["is changed"]);
+    site.microsoft(&site.admin, "confirm", &[("mailbox.secret", "wrong")]).has(200, &["is changed"]);
     site.provider.behave(Manners::default());
     assert_eq!(site.state("route"), "open");
 
@@ -253,7 +253,7 @@ fn a_backup_causes_an_alert(site: &Site) {
 }
 
 fn declined_steps_end_the_setup(site: &Site) {
-    let decline = |name| site.admin.post("/change/setup-step", &[("name", name), ("step", "apply")]);
+    let decline = |name| site.admin.post("/change/setup-step", &[("name", name), ("step", "confirm")]);
     assert!(!decline(MARKUP).has(400, &[]).body.contains("<img"));
     for name in ["certificate", "directory"] {
         site.cluster.ctl.says("status --setup", 1, &[]);
@@ -266,7 +266,7 @@ fn declined_steps_end_the_setup(site: &Site) {
 
 fn a_new_next_hop_gets_nothing_of_the_old(site: &Site) {
     let (ctl, sink) = (&site.cluster.ctl, site.cluster.sink_addr.to_string());
-    let fields = [("use", "all"), ("hosts", &sink), ("tls", "opportunistic"), ("tls_ca", ""), ("step", "apply")];
+    let fields = [("use", "all"), ("hosts", &sink), ("tls", "opportunistic"), ("tls_ca", ""), ("step", "confirm")];
     let command = site.admin.post("/change/new-route", &fields).has(200, &["is changed"]).commands().remove(0);
     let route = ctl.says("route show default -o json", 0, &[&sink]);
     assert!(!["scan@", "10000", "CERTIFICATE"].iter().any(|old| route.contains(old)), "{route}");
@@ -277,13 +277,13 @@ fn a_dead_node_is_replaced_by_the_line(site: &mut Site) {
     let replace = |who: &Visitor, step| who.post(ADD_MACHINE, &[("replaces", "n3"), ("step", step)]);
     let offered = |admin: &Visitor| admin.get("/nodes").all("add-machine.replaces=(\\w+)");
     assert!(offered(&site.admin).is_empty());
-    replace(&site.admin, "apply").has(409, &["n3 answers"]);
+    replace(&site.admin, "confirm").has(409, &["n3 answers"]);
     site.cluster.kill_node(2);
     until(START, "the button", || (offered(&site.admin) == ["n3"]).then_some(()));
     site.cluster.own_ctl(0).ok(&["settings", "set", "time_zone=Europe/Berlin"]);
-    replace(&site.operator, "apply").has(403, &[]);
+    replace(&site.operator, "confirm").has(403, &[]);
     assert!(!replace(&site.admin, "review").has(200, &["removes n3 for good"]).body.contains("PHJ1"));
-    let result = replace(&site.admin, "apply");
+    let result = replace(&site.admin, "confirm");
     let token =
         result.has(200, &["sudo posthouse setup --join --replaces n3"]).all("data-copy=\"(PHJ1-[^\"]*)").remove(0);
     assert_eq!(site.chat.alerts("join_token_created", "notice").len(), 1);
@@ -310,17 +310,20 @@ fn keys_need_https_and_a_fresh_sign_in(site: &mut Site) {
     restart(&mut site.cluster, 1);
     let mut plain = site.cluster.stranger(1);
     plain.origin = plain.origin.replace("https", "http");
-    site.sign_in(plain.clone()).0.post(ADD_MACHINE, &[("step", "apply")]).has(403, &["only over HTTPS"]);
+    site.sign_in(plain.clone()).0.post(ADD_MACHINE, &[("step", "confirm")]).has(403, &["only over HTTPS"]);
     site.sign_in(plain).0.post("/backup/download", &PASSPHRASE).has(403, &["only over HTTPS"]);
 
     site.cluster.nodes[2].under =
         at_time(site.cluster.path(), jiff::Timestamp::now() + jiff::SignedDuration::from_mins(11));
     restart(&mut site.cluster, 2);
     site.admin.at(&site.cluster, 2).post("/backup/download", &PASSPHRASE).has(403, &["PH-AUTH-012", "Sign in again"]);
-    site.admin.at(&site.cluster, 2).post(ADD_MACHINE, &[("step", "apply")]).has(403, &["PH-AUTH-012", "Sign in again"]);
+    site.admin
+        .at(&site.cluster, 2)
+        .post(ADD_MACHINE, &[("step", "confirm")])
+        .has(403, &["PH-AUTH-012", "Sign in again"]);
     let (old, fresh) = (site.admin.at(&site.cluster, 2), site.sign_in(site.cluster.stranger(2)).0);
     let apply = |who: &Visitor, change: &str, fields: &[(&str, &str)]| {
-        who.post(&format!("/change/{change}"), &[fields, &[("step", "apply")]].concat())
+        who.post(&format!("/change/{change}"), &[fields, &[("step", "confirm")]].concat())
     };
     let to_keys: [(&str, &[(&str, &str)]); 6] = [
         ("new-token", &[("name", "script"), ("role", "admin")]),

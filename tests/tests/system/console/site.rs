@@ -68,7 +68,7 @@ pub(super) fn refusing_route(cluster: &TestCluster, domain: &str, reply: &'stati
 
 /// Starts the nodes and the front again with these words before their command.
 pub(super) fn restart_under(cluster: &mut TestCluster, under: &[String]) {
-    for node in 0..3 {
+    for node in 0..cluster.procs.len() {
         cluster.procs[node].take().unwrap().terminate();
         cluster.nodes[node].under = under.to_vec();
         cluster.restart_node(node);

@@ -76,7 +76,11 @@ impl Site {
     fn confirm(&self, path: &str, review: &Page, more: &[(&str, &str)]) -> Page {
         let hidden = review.all("type=\"hidden\" name=\"([a-z_]+\" value=\"[^\"]*)");
         let hidden = hidden.iter().map(|field| field.split_once("\" value=\"").unwrap());
-        self.admin.upload(path, &hidden.chain(more.iter().copied()).chain([("step", "apply")]).collect::<Vec<_>>(), &[])
+        self.admin.upload(
+            path,
+            &hidden.chain(more.iter().copied()).chain([("step", "confirm")]).collect::<Vec<_>>(),
+            &[],
+        )
     }
 
     fn printer_relays(&self) -> bool {
@@ -122,7 +126,7 @@ fn an_import_is_one_change_with_one_undo(site: &Site) {
     site.review(&files).has(200, &["This would change nothing"]);
 
     let revision = &result.all("/change/undo\\?revision=([0-9]+)")[0];
-    site.admin.post("/change/undo", &[("step", "apply"), ("revision", revision)]).has(200, &["is undone"]);
+    site.admin.post("/change/undo", &[("step", "confirm"), ("revision", revision)]).has(200, &["is undone"]);
     assert_eq!((ctl.ok(&["export"]), site.printer_relays()), (before.clone(), false));
 
     for line in review.commands() {
@@ -240,7 +244,7 @@ fn devices_get_the_imported_certificate(site: &Site) {
         assert!(site.serves("two"));
     }
     site.confirm(CERTIFICATE, &review, &[]).has(409, &["differs from its review"]);
-    site.admin.post("/change/delete-certificate", &[("step", "apply"), ("name", "branch-example")]).has(200, &[]);
+    site.admin.post("/change/delete-certificate", &[("step", "confirm"), ("name", "branch-example")]).has(200, &[]);
     assert!(!site.cluster.ctl.says("tls list", 0, &["console"]).contains("branch"));
 }
 

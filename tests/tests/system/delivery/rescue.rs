@@ -240,7 +240,7 @@ fn an_old_domain_is_cleared_alone(cluster: &TestCluster) {
     let all = until(SOON, "all wait", || Some(waiting()).filter(|ids| ids.len() == 3));
 
     let advice = ctl.says("queue delete --recipient @old.example --yes", 0, &["1 message deleted", "after@corp"]);
-    let fields = [("verb", "delete"), ("domain", "old.example"), ("step", "apply"), ("reason", "moved")];
+    let fields = [("verb", "delete"), ("domain", "old.example"), ("step", "confirm"), ("reason", "moved")];
     cluster.invited("olga", "operator").post("/change/queue", &fields).has(200, &["0 messages deleted"]);
     assert_eq!(waiting(), all[1..]);
 

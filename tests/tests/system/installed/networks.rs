@@ -208,7 +208,7 @@ fn the_console_adds_and_removes_an_address(site: &Site) {
         let path = format!("/change/{change}-virtual-ip");
         let review = send(&path, "step=review&address=10.20.0.40");
         let reviewed = review.split_once("name=\"reviewed\" value=\"").unwrap().1.split('"').next().unwrap();
-        let result = send(&path, &format!("step=apply&reviewed={}", reviewed.replace('+', "%2B")));
+        let result = send(&path, &format!("step=confirm&reviewed={}", reviewed.replace('+', "%2B")));
         let holders = site.machines().filter(|machine| site.lab.has(&machine.name, Ipv4Addr::new(10, 20, 0, 40)));
         assert_eq!(holders.count(), expected, "{result}");
     }

@@ -210,10 +210,10 @@ impl Table {
         };
         let mut page = accepted(self.admin.get(address))?;
         // A change without a form begins with its review.
-        if !page.body.contains("value=\"apply\"") {
+        if !page.body.contains("value=\"confirm\"") {
             page = post(&page, typed, "review")?;
         }
-        post(&page, &[], "apply").map(drop)
+        post(&page, &[], "confirm").map(drop)
     }
 }
 

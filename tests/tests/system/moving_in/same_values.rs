@@ -33,7 +33,7 @@ impl Site {
     }
 
     fn console(&self, change: &str, fields: &[(&str, &str)]) -> Answer {
-        let page = self.admin.post(&format!("/change/{change}"), &[fields, &[("step", "apply")]].concat());
+        let page = self.admin.post(&format!("/change/{change}"), &[fields, &[("step", "confirm")]].concat());
         (page.status == 200, page.text())
     }
 

@@ -130,9 +130,13 @@ pub(super) async fn plan(visit: &Visit) -> Result<Plan, Failure> {
     let Wanted { request, command, replaced } = Wanted::read(visit, &routes)?;
     let untested = |why: &str| (answer(Tone::Warning, "The route is not tested.", why), Html::default());
     // The fields may have changed since Test.
+    let mut test_warnings = Vec::new();
     let (verdict, results) = if visit.is_post && visit.params.text("step") == "review" {
         match Trial::run(visit, &request).await {
-            Ok(trial) => (review_verdict(visit, &trial), trial.checks()),
+            Ok(trial) => {
+                test_warnings.clone_from(&trial.reply.warnings);
+                (review_verdict(visit, &trial), trial.checks())
+            }
             Err(failure) if failure.problem.code == UNTESTABLE => untested(&sentence(&failure.problem.cause)),
             Err(failure) => return Err(failure),
         }
@@ -154,6 +158,7 @@ pub(super) async fn plan(visit: &Visit) -> Result<Plan, Failure> {
         (format!("{verb} route {name}"), format!("Route {name} is {done}"), !request.microsoft_domain.is_empty());
     Ok(Plan {
         checks,
+        test_warnings,
         verdict: Some(verdict),
         connects,
         ..Plan::new(title, done, command, Call::write(rpc::PutRoute, request), "/routes")

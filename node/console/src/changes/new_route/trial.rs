@@ -9,7 +9,7 @@ use posthouse_proto::words::TestStage;
 
 use super::wanted::chosen;
 use crate::failure::Failure;
-use crate::pages::sending::routes::example;
+use crate::pages::sending::routes::test_recipient;
 use crate::ui::next_hop::stages;
 use crate::ui::parts::{answer, answered, check, class, gap, mark, shape};
 use crate::ui::text::{sentence, text};
@@ -23,8 +23,7 @@ pub(super) struct Trial {
 impl Trial {
     pub(super) async fn run(visit: &Visit, put: &v1::PutRouteRequest) -> Result<Self, Failure> {
         let mut route = put.route.clone().unwrap_or_default();
-        let usual = if route.mx() { String::new() } else { example(&route.address_spaces) };
-        let domain = visit.params.or("try", &usual).to_owned();
+        let domain = if route.mx() { visit.params.owned("try") } else { test_recipient(visit, &route.address_spaces) };
         let request = v1::TestChangeRequest { route: Some(put.clone()), domain, ..Default::default() };
         let reply = visit.send(rpc::TestChange, &request).await?;
         // The node may have found another host in the DNS.

@@ -31,12 +31,19 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     Ok(Page::new("Settings card", content).live(visit))
 }
 
-/// The login that a device has used or tried last, if it exists.
+/// The login that a device has used or tried last, or that was made for its address since its last message.
 async fn login_of(visit: &Visit, address: &str) -> Result<Option<String>, Failure> {
     let device = super::allow::find(visit, address).await?.0.unwrap_or_default();
+    let logins = visit.ask(rpc::ListCredentials, &v1::ListRequest::default()).await?.credentials;
     let tried = device.last_refusal.filter(|refusal| refusal.time >= device.last_sent).map(|refusal| refusal.user);
     let user = tried.filter(|user| !user.is_empty()).unwrap_or(device.user);
-    Ok(if user.is_empty() { None } else { visit.login(&user).await.ok().map(|login| login.user) })
+
+    let used = logins.iter().find(|login| login.user.eq_ignore_ascii_case(&user));
+    let is_made_for_it = |login: &&v1::Credential| {
+        values(&login.source_ranges) == [address]
+            && login.secrets.iter().any(|secret| secret.created_at > device.last_sent)
+    };
+    Ok(used.or_else(|| logins.iter().find(is_made_for_it)).map(|login| login.user.clone()))
 }
 
 /// The card of a device that has just been allowed; nothing if it cannot send on port 25.

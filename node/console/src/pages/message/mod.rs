@@ -41,14 +41,20 @@ pub(super) fn refusal_address(refusal: &Refusal) -> String {
     url("/devices", &[("address", &refusal.client_ip), ("session", &refusal.session_id)])
 }
 
+async fn trace(visit: &Visit, id: &str) -> Result<v1::MessageTraceReply, Failure> {
+    let letters = Some(v1::LetterFilter { id: id.to_owned(), ..Default::default() });
+    let request = v1::MessageTraceRequest { letters, since_secs: EVER_SECS, limit: 1, ..Default::default() };
+    visit.ask(rpc::MessageTrace, &request).await
+}
+
+pub(crate) async fn failed_recipients(visit: &Visit, id: &str) -> Result<Vec<String>, Failure> {
+    Ok(trace(visit, id).await?.messages.first().map(verdict::failed_recipients).unwrap_or_default())
+}
+
 /// The title and the card of the message `id`.
 pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Html), Failure> {
-    let letters = Some(v1::LetterFilter { id: id.to_owned(), ..Default::default() });
     let (traced, queued) = tokio::try_join!(
-        visit.ask(
-            rpc::MessageTrace,
-            &v1::MessageTraceRequest { letters, since_secs: EVER_SECS, limit: 1, ..Default::default() }
-        ),
+        trace(visit, id),
         visit.ask(rpc::QueueShow, &v1::QueueShowRequest { id: id.to_owned(), ..Default::default() }),
     )?;
     let missing = record_gaps(&traced.gaps, &traced.unreachable, "The message may have been delivered.");
@@ -150,6 +156,8 @@ struct Line {
     detail: String,
     /// The detail is what a server said.
     is_reply: bool,
+    /// The report or the new message that the event has made.
+    made_id: String,
     /// Further attempts with the same result, and the time of the last.
     repeats: Option<(u64, String)>,
 }
@@ -187,6 +195,7 @@ impl Line {
             title,
             detail,
             is_reply: !event.reply.is_empty(),
+            made_id: event.made_id.clone(),
             repeats: None,
         }
     }
@@ -203,7 +212,11 @@ impl Line {
         html! { li {
             time datetime=(self.time) { (local(&self.time, if is_first_day { "%T" } else { "%b %-d %H:%M" })) }
             (mark(self.tone, self.symbol))
-            div { strong { (text(&self.title)) (self.repeats()) } @if self.is_reply { samp { (text(&self.detail)) } } @else { p.small { (text(&self.detail)) } } }
+            div {
+                strong { (text(&self.title)) (self.repeats()) }
+                @if self.is_reply { samp { (text(&self.detail)) } } @else { p.small { (text(&self.detail)) } }
+                @if !self.made_id.is_empty() { p.small { a href=(url("/messages", &[("id", &self.made_id)])) { "Open that message" } } }
+            }
             span.badge { (self.node) }
         } }
     }

@@ -46,20 +46,31 @@ impl<'a> Ends<'a> {
         self.0.values().copied().filter(|event| kinds.contains(&event.event())).collect()
     }
 
-    /// A sentence for the failures and one for the deletions, each with the cause for its first recipient.
+    /// A sentence for each cause of a failure or a deletion.
     fn losses(&self) -> Vec<String> {
-        let of_kind = |what: &str, events: Vec<&TraceEvent>| {
-            let names = events.iter().map(|event| event.recipient.as_str()).filter(|name| !name.is_empty());
-            let whom = match (Vec::from_iter(names.clone().take(NAMED_MAX)).join(", "), names.count()) {
-                (_, 0) => String::new(),
-                (named, ..=NAMED_MAX) => format!(" for {named}"),
-                (named, all) => format!(" for {named} and {} more", all - NAMED_MAX),
+        let mut by_cause = BTreeMap::<(bool, String), Vec<&str>>::new();
+        for event in self.by(&[Failed, Expired, Deleted]) {
+            by_cause.entry((event.event() == Deleted, evidence(event))).or_default().push(&event.recipient);
+        }
+        let words = |((is_deleted, cause), names): (&(bool, String), &Vec<&str>)| {
+            let what = if *is_deleted { "It was deleted" } else { "It failed" };
+            let whom = match names.split_at_checked(NAMED_MAX) {
+                _ if *names == [""] => String::new(),
+                None | Some((_, [])) => format!(" for {}", names.join(", ")),
+                Some((named, more)) => format!(" for {} and {} more", named.join(", "), more.len()),
             };
-            Some(sentence(&format!("{what}{whom}: {}", evidence(events.first()?))))
+            sentence(&format!("{what}{whom}: {cause}"))
         };
-        let kinds = [("It failed", self.by(&[Failed, Expired])), ("It was deleted", self.by(&[Deleted]))];
-        kinds.into_iter().filter_map(|(what, events)| of_kind(what, events)).collect()
+        let mut sentences = Vec::from_iter(by_cause.iter().take(NAMED_MAX).map(words));
+        if by_cause.len() > NAMED_MAX {
+            sentences.push("The timeline has further causes.".to_owned());
+        }
+        sentences
     }
+}
+
+pub(super) fn failed_recipients(message: &TracedMessage) -> Vec<String> {
+    Ends::of(message).by(&[Failed, Expired]).iter().map(|event| event.recipient.clone()).collect()
 }
 
 /// The tone, the answer and its evidence. "Delivered" means that the next hop accepted it, so that server is named.
@@ -112,7 +123,11 @@ pub(super) fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone
         }
         "deleted" => (tone, format!("{some}. An administrator deleted it."), losses),
         _ => {
-            let kept = if message.kept { " It is kept, and can be sent again from here." } else { "" };
+            let kept = match (message.kept, last(Resent).made_id.is_empty()) {
+                (false, _) => "",
+                (true, true) => " It is kept, and can be sent again from here.",
+                (true, false) => " For some recipients it was sent again. It is kept for the others.",
+            };
             (Tone::Bad, format!("{some}.{kept}"), losses)
         }
     }

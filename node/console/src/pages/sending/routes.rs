@@ -103,12 +103,21 @@ fn row(visit: &Visit, route: &Route, queue: &v1::QueueShapeReply, day: &v1::Repo
 }
 
 /// An address that the first of these domains or senders stands for. A test sends no message to it.
-pub(crate) fn example(patterns: &Option<v1::StringList>) -> String {
+fn example(patterns: &Option<v1::StringList>) -> String {
     match values(patterns).first().map(|pattern| pattern.trim_start_matches("*.")) {
         Some("*") | None => "postmaster@example.com".to_owned(),
         Some(domain) if domain.starts_with('@') => format!("postmaster{domain}"),
         Some(address) if address.contains('@') => address.to_owned(),
         Some(domain) => format!("postmaster@{domain}"),
+    }
+}
+
+/// The recipient for the test of a smart host. Without an address, the test would end before `RCPT`.
+pub(crate) fn test_recipient(visit: &Visit, patterns: &Option<v1::StringList>) -> String {
+    match visit.params.text("try") {
+        "" => example(patterns),
+        address if address.contains('@') => address.to_owned(),
+        domain => format!("postmaster@{domain}"),
     }
 }
 

@@ -187,7 +187,8 @@ pub struct TrackingEvent {
 
 impl TrackingEvent {
     /// The message that was queued in place of this one: a report, or the same content once more.
-    pub(super) fn new_message(&self) -> Option<MessageId> {
+    #[must_use]
+    pub fn new_message(&self) -> Option<MessageId> {
         match EventDetail::of(self)? {
             EventDetail::Report(new_id) | EventDetail::ResentAs { new_id, .. } => Some(new_id),
             EventDetail::Withdrawn => None,

@@ -100,6 +100,8 @@ impl Site {
         // Another person runs the command while the review is open.
         let (before, review) = self.review(case)?;
         for command in review.commands() {
+            // FILE has the secret.
+            let command = command.replace("--tls-ca-file FILE", "--tls-ca-file ldap.pem");
             let (is_done, said) = self.shell(&format!("posthousectl {command} --yes < FILE"));
             demand(is_done, || format!("{command}: {said}"))?;
         }
@@ -139,7 +141,7 @@ impl Site {
         let mut page = self.admin.get(&format!("/change/{}", expand(&case.open)));
         let before = self.state(case);
 
-        if !page.body.contains("value=\"apply\"") {
+        if !page.body.contains("value=\"confirm\"") {
             let mut fields = page.untouched();
             for (name, value) in &case.typed {
                 demand(page.body.contains(&format!("name=\"{name}\"")), || format!("no {name}: {}", main_text(&page)))?;
@@ -150,13 +152,13 @@ impl Site {
             let files: Vec<PathBuf> = case.files.iter().map(|name| self.cluster.path().join(name)).collect();
             page = self.submit(case, &borrowed(&fields), &files);
         }
-        demand(page.body.contains("value=\"apply\""), || main_text(&page))?;
+        demand(page.body.contains("value=\"confirm\""), || main_text(&page))?;
         demand(self.state(case) == before, || "the review has changed the cluster".to_owned())?;
         Ok((before, page))
     }
 
     fn confirm(&self, case: &Case, review: &Page) -> Page {
-        self.submit(case, &[borrowed(&review.untouched()), vec![("step", "apply")]].concat(), &[])
+        self.submit(case, &[borrowed(&review.untouched()), vec![("step", "confirm")]].concat(), &[])
     }
 
     fn submit(&self, case: &Case, fields: &[(&str, &str)], files: &[PathBuf]) -> Page {

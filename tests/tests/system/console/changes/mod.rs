@@ -2,6 +2,8 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod judge;
+mod later;
+mod outside;
 mod side_ways;
 
 use posthouse_tests::clients::visitor::{CONSOLE, Page, Visitor};
@@ -18,7 +20,7 @@ struct Site {
 impl Site {
     /// Each request goes to the next node.
     fn step(&self, step: &str, change: &str, fields: &[(&str, &str)]) -> Page {
-        let node = ["form", "review", "apply"].iter().position(|own| *own == step).unwrap();
+        let node = ["form", "review", "confirm"].iter().position(|own| *own == step).unwrap();
         self.admin.at(&self.cluster, node).post(&format!("/change/{change}"), &[fields, &[("step", step)]].concat())
     }
 
@@ -95,13 +97,13 @@ fn a_change_of_the_configuration_is_its_command(site: &Site) {
         let verdict = if change == "edit-route" { "The test failed" } else { "would accept" };
         let commands = site.step("review", change, &fields).has(200, &[verdict]).commands();
         assert_eq!(site.export(), before, "the review of {change}");
-        let result = site.step("apply", change, &fields);
+        let result = site.step("confirm", change, &fields);
         assert_eq!(result.has(200, &["on 3/3 nodes"]).commands(), commands);
         let by_console = site.export();
         assert_ne!(by_console, before, "{change}");
         let revision = &result.all("/change/undo\\?revision=(\\d+)")[0];
         ctl.says("history list --limit 1", 0, &[revision, "anna", "Ben's wish"]);
-        site.step("apply", "undo", &[("revision", revision)]).has(200, &["is undone"]);
+        site.step("confirm", "undo", &[("revision", revision)]).has(200, &["is undone"]);
         assert_eq!(site.export(), before, "the undo of {change}");
 
         ctl.says(&format!("{} --yes", commands[0]), 0, &[]);
@@ -224,7 +226,7 @@ fn changes_of_authorities_are_not_undone(site: &Site) {
     let route = [&route[..], &[("user", "relay"), ("password", "secret")]].concat();
     let kept = site.step("review", "new-route", &route).all("data-address=\"([^\"]*)").concat();
     assert!(kept.contains("user=relay") && !kept.contains("secret"), "{kept}");
-    site.step("apply", "new-route", &route).has(200, &[]);
+    site.step("confirm", "new-route", &route).has(200, &[]);
     ctl.ok(&["tls", "ca", "rotate", "--yes"]);
     for (line, what) in [
         (&*format!("tls client-ca set --cert {}", site.cluster.authority().display()), "replaced the authorities"),
