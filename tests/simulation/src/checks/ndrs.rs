@@ -23,7 +23,7 @@ pub(super) fn on_arrival(number: usize, from: &str, ndr: &str) {
     journal::count("NDRs delivered", 1);
     journal::note_message(number, &format!("is reported by {from} as failed for {failed:?}"));
     with_message(number, |message| message.note_as_told(&failed));
-    // operating-details.md: a node that has reached no member since its start dates messages by its own clock.
+    // docs/operations.md: a node that has reached no member since its start dates messages by its own clock.
     let is_dated_back = message(number).dated_ms < Some(START_MS - DAY_MS) && !super::is_story_alone();
     if ndr.contains(EXPIRED) && !is_dated_back {
         fail(Check::Timely, Some(number), "has expired, and no run lasts for days");

@@ -46,8 +46,9 @@ fn setup_leaves_nothing_that_admits_a_machine() {
     n3.until("posthousectl node ok-to-stop n1");
     site.step("a lost disk was replaced, and its token in the arguments is revoked");
 
-    let page = Page::read("setup.md");
-    let removal = ["front drain", "front remove", "node remove"].map(|step| page.inline(step).replace("n4", "n1"));
+    let page = Page::read("remove.md");
+    let removal = ["front drain", "front remove", "node remove"];
+    let removal = removal.map(|step| page.block(step).trim().replace("n4", "n1"));
     let said = n2.run(&format!("{}; {} --yes; {} --yes", removal[0], removal[1], removal[2]));
     assert!(said.contains("user admin@n1") && !said.contains("can still admit"), "{said}");
     n1.until("{ posthousectl --endpoint 10.20.0.12:7180 user list 2>&1 || true; } | grep PH-AUTH-001");
