@@ -24,7 +24,7 @@ use crate::journal;
 const RECEIPT_MS: u64 = 10_000;
 /// A write waits no longer for a full or hanging disk.
 const WRITE_WAITS_MS: u64 = 30_000;
-/// monitoring-details.md: what a failed message counts towards the limit, besides its content.
+/// `docs/queue.md`: what a failed message counts towards the limit, besides its content.
 const KEPT_RECORD_BYTES: u64 = 1024;
 
 thread_local! {
