@@ -5,6 +5,9 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
+use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
+use encoding_rs::{Encoding, UTF_8};
+
 /// What octets mean that are not UTF-8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Foreign {
@@ -13,8 +16,6 @@ pub enum Foreign {
     /// They become U+FFFD. For lists of ranges and PEM, where everything that counts is ASCII: they can only be in
     /// comments, or make a line wrong.
     Replaced,
-    /// A line that has them is Windows-1252, as Excel saves it.
-    Windows,
 }
 
 /// More than any device can store; a longer first line is probably the wrong file.
@@ -72,7 +73,7 @@ pub fn first_line(source: impl BufRead) -> io::Result<String> {
     let mut source = source.take(bytes_max as u64 + 1);
     let mut bytes = Vec::new();
     source.read_until(b'\n', &mut bytes)?;
-    if bytes.starts_with(&UTF_16_LE) || bytes.starts_with(&UTF_16_BE) {
+    if Encoding::for_bom(&bytes).is_some_and(|(encoding, _)| encoding != UTF_8) {
         source.read_to_end(&mut bytes)?;
         bytes.truncate(bytes_max);
     }
@@ -102,26 +103,46 @@ fn limited(source: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The byte order mark as a character.
-const MARK: char = '\u{feff}';
-const UTF_16_LE: [u8; 2] = [0xff, 0xfe];
-const UTF_16_BE: [u8; 2] = [0xfe, 0xff];
-
-/// The text of a file. Lines end with LF.
+/// The text of a file in UTF-8, or in UTF-16 with a byte order mark. Lines end with LF.
 ///
 /// # Errors
 /// When it is not text, with the way out.
 pub fn decode(bytes: &[u8], foreign: Foreign) -> Result<String, String> {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes)?,
-        [0xef, 0xbb, 0xbf, rest @ ..] => utf_8(rest, foreign)?,
-        _ => utf_8(bytes, foreign)?,
-    };
-    // Excel for Macintosh writes CR alone.
-    let text = if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text };
-    // Files that were joined each have their mark, as two CAs in one file.
-    Ok(if text.contains(MARK) { text.trim_start_matches(MARK).replace("\n\u{feff}", "\n") } else { text })
+    let (text, encoding, has_foreign) = UTF_8.decode(bytes);
+    let text = lines_of(&text)?;
+    if has_foreign && foreign == Foreign::Refused {
+        let line = text.lines().take_while(|line| !line.contains(char::REPLACEMENT_CHARACTER)).count() + 1;
+        return Err(format!("line {line} is not {}: save the file as UTF-8", encoding.name()));
+    }
+    Ok(text)
+}
+
+/// The text of a spreadsheet, which Excel saves in the code page of its machine. Also returns the name of the encoding,
+/// if that is a guess.
+///
+/// # Errors
+/// As [`decode`].
+pub fn decode_sheet(bytes: &[u8]) -> Result<(String, Option<&'static str>), String> {
+    /// A domain of Western Europe, so that Windows-1252 wins where a few letters allow several code pages.
+    const REGION: &[u8] = b"de";
+    let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
+    detector.feed(bytes, true);
+    let (text, encoding, has_foreign) = detector.guess(Some(REGION), Utf8Detection::Allow).decode(bytes);
+    let is_guessed = has_foreign || encoding.output_encoding() != UTF_8;
+    Ok((lines_of(&text)?, is_guessed.then(|| encoding.name())))
+}
+
+fn lines_of(text: &str) -> Result<String, String> {
+    if text.starts_with("PK\x03\x04") {
+        return Err("it is a ZIP file or an Excel workbook: unpack it, or save the sheet as CSV UTF-8".to_owned());
+    }
+    if text.contains('\0') {
+        return Err(
+            "it is not a text file, or UTF-16 without a byte order mark: save it as UTF-8, a sheet as CSV".to_owned()
+        );
+    }
+    // Excel for Macintosh writes CR alone. Files that were joined each have their byte order mark.
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n"))
 }
 
 fn decode_toml(bytes: &[u8]) -> Result<String, String> {
@@ -133,46 +154,6 @@ fn decode_toml(bytes: &[u8]) -> Result<String, String> {
             _ => Err(refusal),
         }
     })
-}
-
-fn utf_8(bytes: &[u8], foreign: Foreign) -> Result<String, String> {
-    if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
-        return Err("it is an Excel workbook or an archive: save the sheet as CSV UTF-8".to_owned());
-    }
-    if bytes.contains(&0) {
-        return Err("it is not a text file, or UTF-16 without a byte order mark: save it as UTF-8".to_owned());
-    }
-    match std::str::from_utf8(bytes) {
-        Ok(text) => Ok(text.to_owned()),
-        Err(_) if foreign == Foreign::Windows => {
-            Ok(bytes.split_inclusive(|byte| *byte == b'\n').map(utf_8_or_windows).collect())
-        }
-        Err(_) if foreign == Foreign::Replaced => Ok(String::from_utf8_lossy(bytes).into_owned()),
-        Err(error) => {
-            let before = bytes.iter().take(error.valid_up_to());
-            let line = before.filter(|byte| **byte == b'\n').count() + 1;
-            Err(format!("line {line} is not UTF-8: save the file as UTF-8"))
-        }
-    }
-}
-
-/// Text that is UTF-8, or else Windows-1252, as old devices and Excel write it.
-#[must_use]
-pub fn utf_8_or_windows(bytes: &[u8]) -> String {
-    const FROM_0X80: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
-    let one = |byte: &u8| {
-        byte.checked_sub(0x80).and_then(|at| FROM_0X80.chars().nth(at.into())).unwrap_or_else(|| char::from(*byte))
-    };
-    std::str::from_utf8(bytes).map_or_else(|_| bytes.iter().map(one).collect(), str::to_owned)
-}
-
-fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
-    match text {
-        Ok(text) if rest.is_empty() => Ok(text),
-        _ => Err("it is damaged UTF-16: save it as UTF-8".to_owned()),
-    }
 }
 
 #[cfg(test)]
@@ -208,11 +189,42 @@ mod tests {
         for (bytes, words) in [
             (b"a\nb\xfcro\n".to_vec(), "line 2 is not UTF-8"),
             (notepad("a", u16::to_le_bytes)[2..].to_vec(), "without a byte order mark"),
-            (b"\xff\xfea\0b".to_vec(), "damaged UTF-16"),
-            (b"\xff\xfe\0\xd8".to_vec(), "damaged UTF-16"),
+            (b"\xff\xfea\0b".to_vec(), "is not UTF-16LE"),
+            (b"\xff\xfe\0\xd8".to_vec(), "is not UTF-16LE"),
         ] {
             let refusal = decode(&bytes, Foreign::Refused).unwrap_err();
             assert!(refusal.contains(words) && refusal.contains("save"), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn a_sheet_is_read_in_the_code_page_of_its_machine() {
+        let western = [
+            "Büro",
+            "Süd",
+            "Größe",
+            "Ø",
+            "Año",
+            "Café",
+            "São João",
+            "Città",
+            "Åre",
+            "3°",
+            "5 €",
+            "a – b",
+            "Nº 1",
+            "Île",
+        ];
+        let western = western.map(|note| (note, encoding_rs::WINDOWS_1252));
+        let others = [
+            ("Принтер на третьем этаже, бухгалтерия", encoding_rs::WINDOWS_1251),
+            ("三階のプリンター、経理部の複合機です", encoding_rs::SHIFT_JIS),
+        ];
+        for (note, encoding) in western.into_iter().chain(others) {
+            let text = format!("address;note\n10.20.31.7;{note}\n");
+            assert_eq!(decode_sheet(&encoding.encode(&text).0).unwrap(), (text.clone(), Some(encoding.name())));
+            assert_eq!(decode_sheet(text.as_bytes()).unwrap(), (text.clone(), None));
+            assert_eq!(decode_sheet(&notepad(&text, u16::to_le_bytes)).unwrap(), (text, None));
         }
     }
 

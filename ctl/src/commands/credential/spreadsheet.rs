@@ -115,7 +115,7 @@ fn read(sheet: &Sheet, rows: &[Row], args: &CreateArgs) -> Result<Vec<PutCredent
             if is_placeholder(cell) {
                 return Err(sheet.wrong(*line, format!("the {column} is \"{cell}\", which stands for a missing value")));
             }
-            if sheet.is_guessed && !cell.is_ascii() {
+            if sheet.guessed.is_some() && !cell.is_ascii() {
                 return Err(sheet.wrong(*line, format!("the {column} is not UTF-8: save the file as CSV UTF-8")));
             }
         }

@@ -7,7 +7,7 @@ use clap::Args;
 use posthouse_client::parse::grouped;
 use posthouse_policy::advice::CommandLine;
 use posthouse_runtime::csv_cell::original;
-use posthouse_runtime::text_file::{self, Foreign};
+use posthouse_runtime::text_file;
 
 use super::unknown_column::{Content, Example, UnknownColumn, is_limiting};
 use crate::error::{Exit, Failure, code};
@@ -45,8 +45,8 @@ pub(crate) struct Layout {
 pub(crate) struct Sheet {
     pub(crate) name: String,
     pub(crate) text: String,
-    /// It is not UTF-8, and was read as Windows-1252.
-    pub(crate) is_guessed: bool,
+    /// The encoding of a file that is not UTF-8 or UTF-16.
+    pub(crate) guessed: Option<&'static str>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -161,12 +161,8 @@ impl Sheet {
     }
 
     fn decode(name: String, bytes: &[u8]) -> Result<Self, String> {
-        let certain = text_file::decode(bytes, Foreign::Refused);
-        Ok(Self {
-            name,
-            is_guessed: certain.is_err(),
-            text: certain.or_else(|_| text_file::decode(bytes, Foreign::Windows))? + "\n",
-        })
+        let (text, guessed) = text_file::decode_sheet(bytes)?;
+        Ok(Self { name, guessed, text: text + "\n" })
     }
 
     pub(crate) fn wrong(&self, line: usize, cause: impl ToString) -> Failure {
@@ -203,8 +199,8 @@ impl Sheet {
         if first[..at].iter().any(is_title) {
             self.note(&format!("what stands above the headings in line {} is left out", at + 1));
         }
-        if self.is_guessed {
-            self.note("it is not UTF-8, and is read as Windows-1252");
+        if let Some(encoding) = self.guessed {
+            self.note(&format!("it is not UTF-8, and is read as {encoding}"));
         }
         let table = &self.text[first[..at].concat().len()..];
         let (mut reader, mut record, mut next_line) = (reader(table, separator), csv::StringRecord::new(), at + 1);

@@ -378,7 +378,7 @@ fn open(path: &Path) -> io::Result<(TextLines, Timestamp)> {
     if first.get(257..) == Some(b"ustar") {
         return packed("tar -xf");
     }
-    Ok((TextLines::try_new(source)?, written.unwrap_or_else(Timestamp::now)))
+    Ok((TextLines::new(source), written.unwrap_or_else(Timestamp::now)))
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> Failure {

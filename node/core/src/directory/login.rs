@@ -9,7 +9,6 @@ use posthouse_outbound::LdapError;
 use posthouse_policy::credential::{Account, CacheKey, Cached, Directory, DirectoryKind, LoginName};
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
-use posthouse_runtime::text_file::utf_8_or_windows;
 use tokio::time::{Instant, timeout};
 
 use super::accounts::{AccountRefusal, Known, named};
@@ -71,7 +70,10 @@ impl Directories {
             return Err(AccountRefusal::Refused("the password is empty, too long, or has a NUL".to_owned()));
         }
         let (directory, name) = named(&view.state, user)?;
-        let check = Check { view, directory, name, password: utf_8_or_windows(password), place };
+        // Old devices send Windows-1252. A password is too short for a guess, and a wrong guess would count against it.
+        let encoding = if str::from_utf8(password).is_ok() { encoding_rs::UTF_8 } else { encoding_rs::WINDOWS_1252 };
+        let password = encoding.decode_without_bom_handling(password).0.into_owned();
+        let check = Check { view, directory, name, password, place };
         let known = self.known(view, directory, &check.name, is_fresh).await?;
         let account = match self.without_bind(&check, known).await? {
             Ok(account) => account,

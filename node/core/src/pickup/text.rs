@@ -1,23 +1,19 @@
 //! Makes lines with CRLF of the text files of all systems (RFC 5321 §2.3.8).
 
+use encoding_rs::{Decoder, Encoding, UTF_8};
+
 /// Converts a file piece by piece. A line feed ends a line, with or without carriage returns before it. A carriage
-/// return alone becomes a space, as in mail from devices. UTF-16 with a byte order mark becomes UTF-8.
-#[derive(Debug, Default)]
+/// return alone becomes a space, as in mail from devices. UTF-16 with a byte order mark becomes UTF-8; all other files
+/// keep their bytes, because their header may name any charset.
+#[derive(Default)]
 pub(super) struct Text {
     removes_doubled_dots: bool,
-    encoding: Option<Encoding>,
-    /// The beginning of a character whose rest is in the next piece.
-    partial: Vec<u8>,
+    has_begun: bool,
+    utf_16: Option<Decoder>,
     after_cr: bool,
     /// Bytes of the line so far, and whether they are one dot.
     column: usize,
     after_first_dot: bool,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Encoding {
-    Bytes,
-    Utf16(fn([u8; 2]) -> u16),
 }
 
 /// Why a file is not text.
@@ -35,24 +31,20 @@ impl Text {
     }
 
     pub(super) fn is_utf_16(&self) -> bool {
-        matches!(self.encoding, Some(Encoding::Utf16(_)))
+        self.utf_16.is_some()
     }
 
     /// The first piece must have the first two bytes of the file.
     pub(super) fn add(&mut self, bytes: &[u8]) -> Result<Vec<u8>, TextError> {
-        let encoding = *self.encoding.get_or_insert(match bytes {
-            [0xFF, 0xFE, ..] => Encoding::Utf16(u16::from_le_bytes),
-            [0xFE, 0xFF, ..] => Encoding::Utf16(u16::from_be_bytes),
-            _ => Encoding::Bytes,
-        });
-        match encoding {
-            Encoding::Bytes => self.lines(bytes),
-            Encoding::Utf16(unit) => {
-                self.partial.extend_from_slice(bytes);
-                let mut units: Vec<u16> = self.partial.as_chunks().0.iter().copied().map(unit).collect();
-                units.pop_if(|last| (0xD800..0xDC00).contains(last));
-                self.partial.drain(..2 * units.len());
-                self.lines(String::from_utf16(&units).map_err(|_| TextError::Utf16)?.as_bytes())
+        if !std::mem::replace(&mut self.has_begun, true) {
+            let marked = Encoding::for_bom(bytes).map(|(encoding, _)| encoding);
+            self.utf_16 = marked.filter(|encoding| *encoding != UTF_8).map(Encoding::new_decoder_without_bom_handling);
+        }
+        match &mut self.utf_16 {
+            None => self.lines(bytes),
+            Some(decoder) => {
+                let text = decoded(decoder, bytes, false)?;
+                self.lines(text.as_bytes())
             }
         }
     }
@@ -84,12 +76,18 @@ impl Text {
     }
 
     /// What the last line lacks.
-    pub(super) fn finish(&self) -> Result<&'static [u8], TextError> {
-        if !self.partial.is_empty() {
-            return Err(TextError::Utf16);
+    pub(super) fn finish(&mut self) -> Result<&'static [u8], TextError> {
+        if let Some(decoder) = &mut self.utf_16 {
+            decoded(decoder, &[], true)?;
         }
         Ok(if self.column > 0 || self.after_cr { b"\r\n" } else { b"" })
     }
+}
+
+fn decoded(decoder: &mut Decoder, bytes: &[u8], is_last: bool) -> Result<String, TextError> {
+    let mut text = String::with_capacity(decoder.max_utf8_buffer_length(bytes.len()).ok_or(TextError::Utf16)?);
+    let (_, _, is_damaged) = decoder.decode_to_string(bytes, &mut text, is_last);
+    if is_damaged { Err(TextError::Utf16) } else { Ok(text) }
 }
 
 #[cfg(test)]
