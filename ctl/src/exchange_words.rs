@@ -14,7 +14,7 @@ const NOUNS: [(&str, [&str; 3]); 7] = [
     ("queue", ["queue summary", "queue --help", "queue --help"]),
     ("message", ["queue list", "queue --help", "queue --help"]),
     ("messagetrackinglog", ["message trace"; 3]),
-    ("exchangecertificate", ["tls list", "tls import", "tls issue"]),
+    ("exchangecertificate", ["tls list", "tls import", "tls request"]),
 ];
 
 /// The error for a command line with a cmdlet, or with a parameter such as `-MaxMessageSize`. `path` is the command

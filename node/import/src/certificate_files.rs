@@ -10,10 +10,12 @@ use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
 use crate::pem_file::{self, refused};
+use crate::pfx_file;
 
 pub struct ServerCertificate {
     /// The server's certificate, and then each issuer.
     pub chain_pem: String,
+    /// Empty if no file has a key: the cluster may have it from a request.
     pub key_pem: String,
     /// The files that have certificates.
     pub chain_files: Vec<PathBuf>,
@@ -21,17 +23,18 @@ pub struct ServerCertificate {
     pub key_file: Option<PathBuf>,
 }
 
-/// Reads `files`. With `key_pem`, the keys in PEM files are ignored. `unpack` returns chain and key of a PKCS#12 file.
+/// Reads `files`. With the file of a `key`, the keys in PEM files are ignored. `password` is asked for a file that has one.
 ///
 /// # Errors
-/// When a file cannot be read, or the files do not have one key and one chain.
+/// When a file cannot be read, or the files have several keys or not one chain.
 pub fn read<'a, E: From<InputError>>(
     files: impl IntoIterator<Item = (&'a Path, &'a [u8])>,
-    key_pem: Option<String>,
-    unpack: impl Fn(&Path, &[u8]) -> Result<(String, String), E>,
+    key: Option<(&Path, &[u8])>,
+    password: impl Fn(&Path) -> Result<String, E>,
 ) -> Result<ServerCertificate, E> {
-    let is_key_given = key_pem.is_some();
-    let mut keys = Vec::from_iter(key_pem);
+    let is_key_given = key.is_some();
+    let mut keys =
+        Vec::from_iter(key.map(|(path, bytes)| pem_file::decrypted_key(path, bytes, &password)).transpose()?);
     let mut links = Vec::new();
     let mut chain_files = Vec::new();
     let mut key_file = None;
@@ -40,13 +43,14 @@ pub fn read<'a, E: From<InputError>>(
             if is_key_given {
                 return Err(pem_file::has_own_key(path).into());
             }
-            let (chain, key) = unpack(path, bytes)?;
+            let password = if pfx_file::has_password(bytes) { password(path)? } else { String::new() };
+            let (chain, key) = pfx_file::unpack(path, bytes, &password)?;
             keys.push(key);
             pem_file::each_certificate(path, chain.as_bytes())?
         } else {
             let (has_key, has_more) = pem_file::has_key_and_more(path, bytes)?;
             if has_key && !is_key_given {
-                keys.push(pem_file::private_key_in(path, bytes)?);
+                keys.push(pem_file::decrypted_key(path, bytes, &password)?);
                 if !has_more {
                     key_file = Some(path.to_owned());
                     continue;
@@ -64,11 +68,10 @@ pub fn read<'a, E: From<InputError>>(
     }
 
     let chain_pem = chain(&links)?.into_iter().map(|link| link.pem.as_str()).collect();
-    match <[String; 1]>::try_from(keys) {
-        Ok([key_pem]) => Ok(ServerCertificate { chain_pem, key_pem, chain_files, key_file }),
-        Err(keys) if keys.is_empty() => Err(lacks_key().into()),
-        Err(_) => Err(unusable("several files have a private key").into()),
+    if keys.len() > 1 {
+        return Err(unusable("several files have a private key").into());
     }
+    Ok(ServerCertificate { chain_pem, key_pem: keys.concat(), chain_files, key_file })
 }
 
 /// One certificate, with the facts that give its place in a chain.
@@ -161,11 +164,6 @@ fn unusable(cause: impl Into<String>) -> InputError {
     InputError::new(Exit::Invalid, code::FILE, "these files cannot be used", cause, CHOOSE)
 }
 
-fn lacks_key() -> InputError {
-    let fix = "add the file of the key that was made with the request (in a command: --key FILE), or use a PFX file";
-    InputError::new(Exit::Invalid, code::FILE, "these files cannot be used", "no file has a private key", fix)
-}
-
 pub(crate) const CHOOSE: &str =
     "use one PFX file, or the files from the CA with the key that was made with the request";
 /// Each certificate is compared with all others.
@@ -201,6 +199,10 @@ mod tests {
         cat smtp.cer smtp.cer > two.cer
         openssl ec -in smtp.key -outform der -out sec1.der
         openssl pkcs8 -topk8 -nocrypt -in smtp.key -outform der -out pkcs8.der
+        openssl pkcs8 -topk8 -in smtp.key -passout pass:x -out aes.key
+        openssl pkcs8 -topk8 -in smtp.key -passout pass:y -out other.key
+        openssl pkcs8 -topk8 -v2 des3 -v2prf hmacWithSHA1 -in smtp.key -passout pass:x -outform der -out des3.der
+        printf %s "$(cat smtp.pem)" | cat - ca.pem > joined.pem
         openssl crl2pkcs7 -nocrl -certfile mixed.pem -out text.p7b
         sed s/PKCS7-/CERTIFICATE-/ text.p7b > labelled.p7b
         openssl crl2pkcs7 -nocrl -certfile mixed.pem -outform der -out der.p7b
@@ -219,7 +221,7 @@ mod tests {
     fn read_named(dir: &TempDir, names: &str) -> Result<ServerCertificate, InputError> {
         let files: Vec<_> = names.split(' ').map(|name| (name, fs::read(dir.path().join(name)).unwrap())).collect();
         let files = files.iter().map(|(name, bytes)| (Path::new(name), bytes.as_slice()));
-        read(files, None, |path, bytes| crate::pfx_file::unpack(path, bytes, "x"))
+        read(files, None, |_| Ok("x".to_owned()))
     }
 
     #[test]
@@ -238,6 +240,9 @@ mod tests {
             ("old.pem mixed.pem smtp.key", "smtp ca root"),
             ("elder.pem cross.pem mixed.pem smtp.key", "smtp ca cross elder"),
             ("root.pem root.key", "root"),
+            ("smtp.pem aes.key", "smtp"),
+            ("smtp.pem des3.der", "smtp"),
+            ("joined.pem smtp.key", "smtp ca"),
         ] {
             let found = read_named(&dir, names).expect(names);
             let pem = |name| fs::read_to_string(dir.path().join(format!("{name}.pem"))).unwrap();
@@ -259,7 +264,7 @@ mod tests {
             ("smtp.pem old.pem smtp.key", "has another key"),
             ("two.cer smtp.key", "more data"),
             ("empty.p7b smtp.key", "has no certificate"),
-            ("der.p7b", "no file has a private key"),
+            ("smtp.pem other.key", "the password is wrong"),
             ("smtp.key", "no file has a server's certificate"),
             ("smtp.pfx next.key", "several files have a private key"),
             (&["mixed.pem"; 34].join(" "), "more than 100"),

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use pkcs8::EncryptedPrivateKeyInfoRef;
 use posthouse_client::InputError;
 use posthouse_policy::advice::command;
 use posthouse_proto::problem::{Exit, code};
@@ -17,6 +18,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The cluster has the same limit.
 pub(crate) const FILE_BYTES_MAX: u64 = 256 * 1024;
+const ENCRYPTED_KEY: &str = "ENCRYPTED PRIVATE KEY";
 
 /// Kinds of binary files that have certificates or keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,10 +116,37 @@ pub fn private_key(path: &Path) -> Result<String, InputError> {
 
 /// As [`private_key`], for a file that was read.
 pub fn private_key_in(path: &Path, bytes: &[u8]) -> Result<String, InputError> {
+    decrypted_key(path, bytes, |_| Err(needs_conversion(path)))
+}
+
+/// As [`private_key_in`]. `password` is asked for if the key is encrypted (RFC 5958 §3).
+pub(crate) fn decrypted_key<E: From<InputError>>(
+    path: &Path,
+    bytes: &[u8],
+    password: impl Fn(&Path) -> Result<String, E>,
+) -> Result<String, E> {
+    let key = only_key(path, bytes)?;
+    if key.label != ENCRYPTED_KEY {
+        return Ok(key.text);
+    }
+    let (password, der) = (password(path)?, key.der().unwrap_or_default());
+    let encrypted = EncryptedPrivateKeyInfoRef::try_from(der.as_slice()).map_err(|_| needs_conversion(path))?;
+    // A wrong password yields valid padding now and then.
+    let plain = encrypted.decrypt(password).ok().filter(|plain| PrivateKeyDer::try_from(plain.as_bytes()).is_ok());
+    let wrong =
+        || refused(path, "the password is wrong, or the cipher is unknown", "try again with the right password");
+    Ok(pem("PRIVATE KEY", plain.ok_or_else(wrong)?.as_bytes()))
+}
+
+fn needs_conversion(path: &Path) -> InputError {
+    refused(path, "the private key has a password", converted(path, "pkey -in"))
+}
+
+fn only_key(path: &Path, bytes: &[u8]) -> Result<Block, InputError> {
     let blocks = blocks(path, bytes)?;
-    let mut keys = blocks.iter().filter(|block| block.label.ends_with("PRIVATE KEY"));
+    let has_certificate = blocks.iter().any(|block| block.label.ends_with("CERTIFICATE"));
+    let mut keys = blocks.into_iter().filter(|block| block.label.ends_with("PRIVATE KEY"));
     let Some(key) = keys.next() else {
-        let has_certificate = blocks.iter().any(|block| block.label.ends_with("CERTIFICATE"));
         return Err(if has_certificate {
             let fix = "name the file with the key: --key FILE; --cert and --key may be swapped";
             refused(path, "it has a certificate and no private key", fix)
@@ -130,13 +159,13 @@ pub fn private_key_in(path: &Path, bytes: &[u8]) -> Result<String, InputError> {
         return Err(refused(path, cause, "use a file with the key of this certificate only"));
     }
     // RFC 1421 §4.6.1.1: old encrypted keys have the same label as others.
-    if key.label == "ENCRYPTED PRIVATE KEY" || key.text.contains("\nProc-Type: 4,ENCRYPTED") {
-        return Err(refused(path, "the private key has a password", converted(path, "pkey -in")));
+    if key.text.contains("\nProc-Type: 4,ENCRYPTED") {
+        return Err(needs_conversion(path));
     }
     if key.label == "OPENSSH PRIVATE KEY" {
         return Err(refused(path, "it is a key of SSH", "use the key for which the certificate was made"));
     }
-    Ok(key.text.clone())
+    Ok(key)
 }
 
 /// Whether a PEM file has a private key, and whether it has anything else.
@@ -213,9 +242,7 @@ fn blocks(path: &Path, bytes: &[u8]) -> Result<Vec<Block>, InputError> {
                 Ok(PrivateKeyDer::Pkcs8(_)) => return Ok(vec![Block::new("PRIVATE KEY", 1, bytes)]),
                 _ => ("it is an unknown kind of private key in DER", converted(path, "pkey -inform der -in")),
             },
-            Binary::EncryptedKey => {
-                ("it is a private key in DER with a password", converted(path, "pkcs8 -inform der -in"))
-            }
+            Binary::EncryptedKey => return Ok(vec![Block::new(ENCRYPTED_KEY, 1, bytes)]),
             Binary::Pkcs7 => return pkcs7_blocks(path, 1, bytes),
             Binary::Pkcs12 => {
                 let command = converted(path, "pkcs12 -nodes -in");
@@ -230,6 +257,8 @@ fn blocks(path: &Path, bytes: &[u8]) -> Result<Vec<Block>, InputError> {
     }
     let text = text_file::decode(bytes, Foreign::Replaced)
         .map_err(|cause| refused(path, cause, "use a PEM file with a line -----BEGIN CERTIFICATE-----"))?;
+    // Files that were joined may lack a last line end.
+    let text = text.replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ");
     let mut blocks = Vec::new();
     for block in split(&text).map_err(|cause| refused(path, cause, "copy the file again"))? {
         // The content decides, because PKCS#7 has several labels, among them CERTIFICATE.
@@ -452,6 +481,6 @@ mod tests {
         assert_eq!(count(&certificates(&made).unwrap()), 1);
         let encrypted = openssl(&format!("pkcs8 -topk8 -in {key_path} -outform der -passout pass:x"), "encrypted.key");
         let refusal = private_key(&encrypted).unwrap_err().to_string();
-        assert!(refusal.contains("in DER with a password") && refusal.contains("openssl pkcs8"), "{refusal}");
+        assert!(refusal.contains("has a password") && refusal.contains("openssl pkey"), "{refusal}");
     }
 }

@@ -80,7 +80,7 @@ impl LoginFlags {
 pub(crate) fn oauth_secret_in(path: &Path) -> io::Result<String> {
     let bytes = text_file::read_bytes(path, OAUTH_SECRET_BYTES_MAX as u64)?;
     if pem_file::is_pkcs12(&bytes) {
-        let (chain, key) = pfx_file::unpack(path, &bytes, None).map_err(|_| io::Error::other(ClosedPfx::at(path)))?;
+        let (chain, key) = pfx_file::unpack(path, &bytes).map_err(|_| io::Error::other(ClosedPfx::at(path)))?;
         return Ok(chain + &key);
     }
     Ok(text_file::decode(&bytes, Foreign::Refused).map_err(io::Error::other)?.trim().to_owned())

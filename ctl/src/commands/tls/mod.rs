@@ -2,6 +2,7 @@
 
 mod check;
 mod failed;
+mod request;
 mod rotate;
 
 use std::path::PathBuf;
@@ -35,11 +36,13 @@ pub(crate) enum TlsCommand {
     List,
     /// Show one certificate
     Show { name: String },
+    /// Make a request (CSR) for your own or a public CA
+    Request(request::RequestArgs),
     /// Store or renew a certificate and its key
     Import(ImportArgs),
     /// Renew the cluster's own server certificate
     Issue(IssueArgs),
-    /// Delete a certificate that is not in use
+    /// Delete a certificate that is not in use, and its request
     #[command(visible_alias = "remove")]
     Delete(NamedArgs),
     /// Print the cluster's CA certificate, or replace the CA
@@ -74,6 +77,7 @@ pub(crate) enum ClientCaCommand {
   posthousectl tls import smtp-2026 --cert fullchain.pem --key privkey.pem
   posthousectl tls import smtp-2026 --cert smtp.cer --cert chain.p7b --key smtp.key
   posthousectl tls import smtp-2026.pfx
+  posthousectl tls import default --cert answer.p7b
   posthousectl connector set submission --tls-certificate-name smtp-2026
 
 Open sessions keep the old certificate.")]
@@ -83,10 +87,10 @@ pub(crate) struct ImportArgs {
     /// File with the certificate or its CAs: PEM, DER, .p7b, or .pfx with the key; repeat it for more, in any order
     #[arg(long, value_name = "FILE")]
     cert: Vec<PathBuf>,
-    /// File with the private key, without a password; the cluster stores it encrypted [default: a file of --cert]
+    /// File with the private key; the cluster stores it encrypted [default: a file of --cert, or the key of tls request]
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Read the password of a .pfx file from the first line of a file [default: ask]
+    /// Read the password of a key or .pfx file from the first line of a file [default: ask]
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     #[command(flatten)]
@@ -173,6 +177,7 @@ pub(crate) async fn run(command: TlsCommand, console: &Console) -> Result<Exit, 
             let found: Certificate = CERTIFICATE.find(all, &name, |certificate| &certificate.name)?;
             console.out.show("tls-show", &found, "name")?;
         }
+        TlsCommand::Request(args) => return request::run(args, console).await,
         TlsCommand::Import(args) => return import(args, console).await,
         TlsCommand::Issue(args) => return issue(args, console).await,
         TlsCommand::Delete(args) => return delete(args, console).await,
@@ -221,10 +226,11 @@ async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {
 fn read_files(paths: &[PathBuf], args: &ImportArgs) -> Result<ServerCertificate, Failure> {
     let contents = paths.iter().map(|path| pem_file::read(path)).collect::<Result<Vec<_>, _>>()?;
     // A pipe cannot be read twice.
-    let key = args.key.as_ref().filter(|key| !paths.contains(key)).map(|key| pem_file::private_key(key)).transpose()?;
+    let key_file = args.key.as_deref().filter(|key| !paths.iter().any(|path| path == key));
+    let key = key_file.map(pem_file::read).transpose()?;
     let files = paths.iter().zip(&contents).map(|(path, bytes)| (path.as_path(), bytes.as_slice()));
-    certificate_files::read(files, key, |path, bytes| {
-        crate::secret_files::pfx_file::unpack(path, bytes, args.password_file.as_deref())
+    certificate_files::read(files, key_file.zip(key.as_deref()), |path| {
+        crate::secret_files::pfx_file::password_of(path, args.password_file.as_deref())
     })
 }
 

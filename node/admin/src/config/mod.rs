@@ -21,4 +21,5 @@ mod route_login;
 pub(super) mod settings;
 mod shared_revision;
 pub(super) mod tls;
+pub(crate) mod tls_request;
 pub(super) mod virtual_ips;

@@ -145,10 +145,25 @@ fn warnings(route: &SendConnector, level: u32) -> Vec<Warning> {
 fn unknown_certificate(route: &SendConnector, view: &StateView) -> Option<Warning> {
     let is_microsoft = route.smart_hosts.iter().any(SmartHost::is_microsoft_connector);
     let name = route.tls_certificate_name.as_ref().filter(|_| is_microsoft)?;
-    super::tls::list(view).certificates.iter().find(|one| one.name == *name && one.own_ca)?;
+    let certificate = super::tls::list(view).certificates.into_iter().find(|one| one.name == *name)?;
+    if !certificate.own_ca {
+        return without_accepted_name(&certificate, view);
+    }
     let warning = Warning::remark(format!("Microsoft 365 does not recognise the certificate {name}"))
         .because("the cluster's own CA has signed it");
     Some(warning.remedy("with one of a public CA", command!("posthousectl tls import", name, "--cert FILE --key FILE")))
+}
+
+/// Microsoft 365 finds the tenant by the name in the certificate. A host in a domain counts for that domain.
+fn without_accepted_name(certificate: &v1::Certificate, view: &StateView) -> Option<Warning> {
+    let is_in = |host: &str, domain: &str| host == domain || host.ends_with(&format!(".{domain}"));
+    let is_accepted = |host: &String| view.state.domains.keys().any(|domain| is_in(&host.to_lowercase(), domain));
+    let warning =
+        Warning::remark(format!("Microsoft 365 may not find your tenant by the certificate {}", certificate.name))
+            .because("none of its names is in an accepted domain");
+    let request = command!("posthousectl tls request", certificate.name, "--smtp-name NAME");
+    (!certificate.names.iter().any(is_accepted))
+        .then(|| warning.remedy("with a name in a domain of the tenant", request))
 }
 
 /// A route without its password.

@@ -23,6 +23,7 @@ use time::OffsetDateTime;
 use tonic::Status;
 
 use super::address_names::import_warnings;
+use super::tls_request;
 use crate::cluster::join::authority;
 use crate::context::Context;
 use crate::peers::ask;
@@ -50,6 +51,7 @@ pub(crate) async fn import(
     if chain_pem.len() > PEM_OCTETS_MAX || key_pem.len() > PEM_OCTETS_MAX {
         return Err(bad(&"the file is too large"));
     }
+    let key_pem = if key_pem.is_empty() { tls_request::key_for(context, actor, &name, &chain_pem)? } else { key_pem };
     let checked = check_certificate(&chain_pem, &key_pem, now_ms()).map_err(|error| bad(&error))?;
     certified_key(&chain_pem, checked.key_der.clone()).map_err(|error| {
         let fix = "give --key the file that was made with this certificate's request; for the right pair, openssl pkey \

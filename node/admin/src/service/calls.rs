@@ -157,6 +157,7 @@ calls! { |context, actor, head, request|
         tls::import(context, actor, request).await
     },
     IssueCertificate: Administer => tls::issue(context, actor, request).await,
+    RequestCertificate: Administer => crate::config::tls_request::request(context, actor, request).await,
     DeleteCertificate: Administer => tls::delete(context, actor, request).await,
     PutClientAuthorities: Administer => tls::put_client_authorities(context, actor, request).await,
     ListFailedHandshakes: View => Ok(tls::failed_handshakes(context, request).await),

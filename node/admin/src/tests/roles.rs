@@ -49,7 +49,7 @@ const CALLS: [(Role, &str); 4] = [
         TestChange CreateBackup SetDailyBackup PutAdministrator DeleteAdministrator PutConnector DeleteConnector PutDomain \
         DeleteDomain PutRoute DeleteRoute AddDkimKey FinishDkimRotation DeleteDkimKey PutCredential \
         CreateCredentials DeleteCredential PutAddressRules PutAlert DeleteAlert PutDirectory DeleteDirectory \
-        AllowAgain ImportCertificate IssueCertificate DeleteCertificate PutClientAuthorities RotateFrontKey \
+        AllowAgain ImportCertificate IssueCertificate RequestCertificate DeleteCertificate PutClientAuthorities RotateFrontKey \
         RemoveFront ChangeVirtualIps SetSettings Rollback AcceptLoss ListActions"),
 ];
 

@@ -30,7 +30,7 @@ pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
     let hint = "may stay empty: the first import becomes the certificate of all connectors, and a renewed certificate \
                 replaces the old certificate. Another name keeps both";
     let fields = html! { (certificate_fields()) (Field::new("name", "Name", hint).show(visit)) };
-    let lead = "Choose one PFX file, or all files from your CA together with the file of the key.".to_owned();
+    let lead = "Choose one PFX file, or all files from your CA. Add the file of the key, unless Posthouse has made the request.".to_owned();
     Ok(Form { button: "Import…", has_files: true, lead, ..Form::new("Import a certificate", fields) })
 }
 

@@ -5,6 +5,7 @@ mod authority;
 mod identity;
 mod import;
 mod peer;
+mod request;
 mod seal;
 mod seen;
 mod server_names;
@@ -20,9 +21,10 @@ pub use peer::{
     PeerIdentity, PeerInfo, certificate_cluster_id, certificate_expires_at_ms, certificate_identity,
     certificate_starts_at_ms, public_key_sha256,
 };
+pub use request::{key_pem, request_key, request_pem};
 pub use seal::{CA_KEY_CONTEXT, DataKey, SealError, refresh_token_context};
 pub use seen::{SeenIdentities, SeenIdentity};
-pub use server_names::server_names;
+pub use server_names::{exact_names, server_names};
 pub use token::{JoinTokenText, TokenError};
 
 /// Every member's certificate has this name besides its own, so that an administrator can connect to any member.

@@ -17,12 +17,19 @@ pub(super) const NAMES_MAX: usize = 100;
 /// # Errors
 /// When a wanted name is neither a host name nor an IP address, or there are too many.
 pub fn server_names(wanted: &[String], own: impl IntoIterator<Item = String>) -> Result<Vec<String>, PkiError> {
+    let own = own.into_iter().filter_map(|text| server_name(&text));
+    exact_names(&Vec::from_iter(wanted.iter().cloned().chain(own).chain(LOCAL.map(str::to_owned))))
+}
+
+/// Only the `wanted` names, each once.
+///
+/// # Errors
+/// As [`server_names`].
+pub fn exact_names(wanted: &[String]) -> Result<Vec<String>, PkiError> {
     let mut names = Vec::new();
     for text in wanted {
         names.push(server_name(text).ok_or_else(|| PkiError::ServerName(text.clone()))?);
     }
-    let own = own.into_iter().filter_map(|text| server_name(&text));
-    names.extend(own.chain(LOCAL.map(str::to_owned)));
     let mut seen = std::collections::BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
     if names.len() > NAMES_MAX { Err(PkiError::TooManyNames) } else { Ok(names) }

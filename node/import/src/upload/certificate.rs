@@ -12,7 +12,6 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 use super::process::Files;
 use crate::certificate_files::{self, CHOOSE, ServerCertificate};
 use crate::pem_file::{FILE_BYTES_MAX, refused};
-use crate::pfx_file;
 
 #[derive(Serialize, Deserialize)]
 pub struct UploadedCertificate {
@@ -32,14 +31,12 @@ pub(super) fn read(files: &Files, password: &str) -> Result<UploadedCertificate,
     if let Some((path, _)) = files.iter().find(|(_, bytes)| bytes.len() as u64 > FILE_BYTES_MAX) {
         return Err(refused(path, format!("it is larger than {} KB", FILE_BYTES_MAX >> 10), CHOOSE));
     }
-    let unpack = |path: &Path, bytes: &[u8]| {
-        if password.is_empty() && pfx_file::has_password(bytes) {
-            return Err(refused(path, "it has a password, or is damaged", "choose it again, and type its password"));
-        }
-        pfx_file::unpack(path, bytes, password)
+    let typed = |path: &Path| match password {
+        "" => Err(refused(path, "it has a password, or is damaged", "choose it again, and type its password")),
+        password => Ok(password.to_owned()),
     };
     let files = files.iter().map(|(path, bytes)| (path.as_path(), bytes.as_slice()));
-    described(certificate_files::read(files, None, unpack)?)
+    described(certificate_files::read(files, None, typed)?)
         .ok_or_else(|| InputError::usage("these files cannot be used", "the server's certificate is damaged", CHOOSE))
 }
 

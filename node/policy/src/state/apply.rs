@@ -27,6 +27,7 @@ use super::changes::{atomic, many_connectors, narrow};
 use super::changes::{dkim, fronts, losses, missing};
 use super::changes::{last_admin, withdrawal};
 use super::history;
+use super::kinds::request_keys;
 use super::kinds::{self, alerts, changes_of_rows, directories};
 use super::refusals::{denied, exists, invalid, missing_from, not_found, revision_moved, uninitialised};
 use super::settings;
@@ -197,6 +198,7 @@ impl Change {
                 let done = audited(AuditVerb::Stored, ObjectKey::Certificate(name.clone()));
                 Ok(Done { warnings: warn_of_missing_certificates(&before, state), ..done })
             }
+            Self::PutRequestKey { name, key } => request_keys::put(state, revision, name, key),
             Self::DeleteCertificate { name } => delete_certificate(state, command, name),
             Self::PutClientAuthorities { pem } => settings::put_client_authorities(state, command, revision, pem),
             Self::SetDailyBackup { sealed_passphrase } => {
@@ -431,7 +433,9 @@ fn raise_level(
 /// and next hops that require a client certificate would refuse the route's messages.
 fn delete_certificate(state: &mut ClusterState, command: &Command, name: &str) -> Result<Done, Refusal> {
     let Some(found) = state.certificates.get(name) else {
-        return Err(not_found("PH-TLS-001", "certificate", name, "tls list"));
+        let deleted = request_keys::remove(state, name);
+        let done = deleted.map(|key| one(key, format!("deleted the request of certificate {name}")));
+        return done.ok_or_else(|| not_found("PH-TLS-001", "certificate", name, "tls list"));
     };
     let needs = |wanted: &Option<String>| {
         wanted.as_deref().map(CertificateName::parse).is_some_and(|wanted| {
@@ -459,7 +463,9 @@ fn delete_certificate(state: &mut ClusterState, command: &Command, name: &str) -
         ));
     }
     delete(&mut state.certificates, command, name, "certificate", "PH-TLS-001", "tls list")?;
-    Ok(audited(AuditVerb::Deleted, ObjectKey::Certificate(name.to_owned())))
+    let mut done = audited(AuditVerb::Deleted, ObjectKey::Certificate(name.to_owned()));
+    done.touched.extend(request_keys::remove(state, name));
+    Ok(done)
 }
 
 fn put_domain(

@@ -212,6 +212,11 @@ pub enum Change {
         /// The certificate, its key sealed.
         certificate: Certificate,
     },
+    /// Stores the key of a request for the certificate with this name.
+    PutRequestKey {
+        name: String,
+        key: super::RequestKey,
+    },
     /// Deletes a certificate that no connector or route uses.
     DeleteCertificate {
         name: String,

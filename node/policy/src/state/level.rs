@@ -137,7 +137,7 @@ const FEATURES: [(u32, &str); 5] = [
     ),
     (
         6,
-        "virtual IPs are added and removed by one command; the daily backup of the cluster; access ends with its owner in one change; old TLS, unchecked logins and senders of connectors; connectors can be set to reject bare line feeds, and to a timeout of exactly 10m",
+        "virtual IPs are added and removed by one command; the daily backup of the cluster; certificate requests; access ends with its owner in one change; old TLS, unchecked logins and senders of connectors; connectors can be set to reject bare line feeds, and to a timeout of exactly 10m",
     ),
 ];
 
@@ -265,7 +265,7 @@ impl Change {
             Self::SettleLosses { missing, .. } if missing.is_empty() => 4,
             Self::SettleLosses { .. } | Self::NoteLostData { .. } | Self::NoteMissing { .. } => 5,
             Self::SetFence { .. } => 4,
-            Self::SetDailyBackup { .. } => 6,
+            Self::SetDailyBackup { .. } | Self::PutRequestKey { .. } => 6,
             Self::ChangeVirtualIps(_) => Feature::ServedAddresses.level(),
         }
     }

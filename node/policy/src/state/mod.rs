@@ -61,6 +61,7 @@ pub use history::{
 };
 pub use kinds::alerts::{OPEN_WARNINGS_MAX, OpenWarnings};
 pub use kinds::directories::{AccountChanges, CachedAccount, Reading};
+pub use kinds::request_keys::RequestKey;
 pub use kinds::{ClusterState, ObjectKey, ObjectKind, Resealed, SecretName};
 pub use level::{Feature, LEVEL, features_after};
 pub use objects::{

@@ -34,6 +34,70 @@ fn shown(target: SocketAddr, name: &str) -> String {
     talk.say(&["EHLO d.example"]).sha256.expect("a handshake")
 }
 
+/// Follows `docs/certificates.md`, with OpenSSL as the company's CA.
+#[test]
+fn a_request_is_answered_by_another_ca() {
+    needs!("openssl", "python3");
+    let cluster = TestCluster::one_node();
+    let (ctl, dir) = (&cluster.ctl, cluster.path());
+    let shell = |script: &str| {
+        let done = Command::new("bash").args(["-ec", script]).current_dir(dir).output().unwrap();
+        assert!(done.status.success(), "{script}: {}", String::from_utf8_lossy(&done.stderr));
+        String::from_utf8_lossy(&done.stdout).trim().to_owned()
+    };
+    let printed = |words: &str| {
+        let page = std::fs::read_to_string(posthouse_tests::repository().join("docs/certificates.md")).unwrap();
+        let line = page.lines().find_map(|line| line.trim().strip_prefix(&format!("posthousectl tls {words}")));
+        format!(
+            "tls {words}{}",
+            line.unwrap().replace(" smtp.csr", " DIR/smtp.csr").replace(" smtp.p7b", " DIR/smtp.p7b")
+        )
+        .replace("DIR", dir.to_str().unwrap())
+    };
+    let public_key = || shell("openssl req -in smtp.csr -verify -noout -pubkey");
+    let answer = || {
+        shell(
+            "openssl x509 -req -in smtp.csr -CA ca.crt -CAkey ca.key -copy_extensions copy -out smtp.cer
+             openssl crl2pkcs7 -nocrl -certfile ca.crt -certfile smtp.cer -out smtp.p7b
+             openssl x509 -in smtp.cer -outform DER | sha256sum | cut -d' ' -f1",
+        )
+    };
+    certificate(&cluster, "ca", "Corp CA", 900);
+    let before = shown(cluster.smtp, "smtp.corp.example");
+    ctl.says("tls request", 8, &["--smtp-name"]);
+    ctl.says("tls request --smtp-name smtp.corp.example --key-bits 1024", 8, &["2048, 3072 or 4096"]);
+
+    ctl.says(&printed("request"), 0, &["the request is for smtp.corp.example"]);
+    let (first_key, signed) = (public_key(), answer());
+    ctl.says(&printed("request"), 0, &[]);
+    assert_eq!(public_key(), first_key, "an open request keeps its key");
+    assert!(!shell("cat smtp.csr").contains("PRIVATE"));
+    assert_eq!(shown(cluster.smtp, "smtp.corp.example"), before);
+
+    ctl.ok(&["tls", "ca", "rotate", "--yes"]);
+    ctl.ok(&["tls", "ca", "rotate", "--finish", "--yes"]);
+    let (foreign, ..) = certificate(&cluster, "foreign", "smtp.corp.example", 90);
+    ctl.says(&format!("tls import default --cert {foreign}"), 8, &["answers no request"]);
+    ctl.says(&printed("import"), 0, &["imported"]);
+    assert_eq!(shown(cluster.smtp, "smtp.corp.example"), signed);
+
+    ctl.says(&format!("tls request > {}/smtp.csr", dir.display()), 0, &["is for smtp.corp.example;"]);
+    assert_ne!(public_key(), first_key, "a renewal has a new key");
+    ctl.says("tls request other --smtp-name other.example", 0, &[]);
+    ctl.says("tls delete other", 0, &[]);
+    ctl.says("tls delete other", 3, &[]);
+
+    shell("openssl pkcs8 -topk8 -in foreign.key -passout pass:secret -out closed.key; echo secret > password");
+    let import = format!("tls import relay --cert {foreign} --key {}/closed.key", dir.display());
+    ctl.says(&import, 8, &["--password-file"]);
+    ctl.says(&format!("{import} --password-file {}/password", dir.display()), 0, &["imported"]);
+    let route = "route add cloud.example --name cloud --to corp-example.mail.protection.outlook.com --dry-run";
+    let warns = || ctl.says(&format!("{route} --tls-certificate-name relay"), 0, &[]).contains("find your tenant");
+    assert!(!warns());
+    ctl.says("domain remove corp.example --yes", 0, &[]);
+    assert!(warns());
+}
+
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn tls_on_one_cluster() {

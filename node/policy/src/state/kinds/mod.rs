@@ -6,6 +6,7 @@
 pub mod alerts;
 mod declare;
 pub mod directories;
+pub mod request_keys;
 mod secrets;
 mod store;
 
@@ -98,6 +99,9 @@ kinds! {
     25 Account(account: String) in accounts: Objects<String, Arc<directories::CachedAccount>> => row("account");
     /// By directory: when its cached accounts were last read.
     26 Reading(directory: String) in readings: Objects<String, directories::Reading> => row("reading");
+    /// Keys of certificate requests, by the name of the certificate.
+    27 RequestKey(name: String) in request_keys: Objects<String, request_keys::RequestKey> => row("request_key"),
+        secrets in request_keys::secrets { RequestKey(name) key = "request-key" };
 }
 
 #[cfg(test)]
