@@ -181,7 +181,12 @@ impl Files {
         let source = Source { name, directory, lines: std::iter::once(0).chain(breaks).collect() };
         let document = DeTable::parse(text).map_err(|error| {
             let at = error.span().map_or(0, |span| span.start);
-            source.wrong(at, "this is not TOML", error.message(), "texts are in quotes: comment = \"3rd floor\"")
+            let line = text.get(..at).unwrap_or_default().rsplit('\n').next().unwrap_or_default();
+            let fix = match line.contains('=') {
+                true => "texts are in quotes: comment = \"3rd floor\"",
+                false => "put the name in quotes: [credential.\"erp@corp.example\"], or \"root@*\" = …",
+            };
+            source.wrong(at, "this is not TOML", error.message(), fix)
         })?;
         for (word, item) in document.get_ref() {
             let at = word.span().start;
@@ -478,6 +483,10 @@ fn domain(
     item: &Item<'_>,
 ) -> Result<(String, Fields), Failure> {
     let at = key.span().start;
+    if item.get_ref().is_table() {
+        let fix = "put the name in quotes: \"corp.example\" = \"authoritative\"";
+        return Err(source.wrong(at, format!("{} is not a domain", key.get_ref()), "a dot ends a name in TOML", fix));
+    }
     let name: RecipientDomainPattern = key.get_ref().parse().map_err(|_| {
         let what = format!("{} is not a domain", key.get_ref());
         source.wrong(at, what, "", "write \"corp.example\" = \"authoritative\", with the quotes")

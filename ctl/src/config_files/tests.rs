@@ -242,6 +242,8 @@ fn errors_name_file_line_and_fix() {
         ("[connector.a]\n\nmax_mesage_size = 1", ["relay.toml:3: unknown key max_mesage_size", "max_message_size"]),
         ("[connectors.a]", ["relay.toml:1: unknown key connectors", "did you mean \"connector\""]),
         ("[connector.a]\nenabled = true\nmax_size = \"12XB\"", ["relay.toml:3: '12XB' is not valid", "KB, MB or GB"]),
+        ("[credential.erp@corp.example]", ["relay.toml:1: this is not TOML", "put the name in quotes"]),
+        ("[domain]\nnew.example = \"authoritative\"", ["relay.toml:2: new is not a domain", "put the name in quotes"]),
         ("[connector.a]\nrelay = \"all\"", ["relay.toml:2: 'all' is not valid", "external, internal, none"]),
         (
             "[connector.a]\nfrom = [\n  \"10.0.0.1\",\n  \"10.0.0.300\",\n]",

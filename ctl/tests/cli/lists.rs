@@ -51,6 +51,34 @@ fn a_list_is_read_whole_or_not_at_all() {
 }
 
 #[test]
+fn sheets_of_other_programs_are_read() {
+    let bench = Bench::new();
+    bench.writes(&[]);
+    bench.fake.says("add_allowlist_entries", Ok(written()));
+    bench.fake.says("list_allowlist_entries", Ok(v1::ListAllowlistEntriesReply::default()));
+    let add = |text: &str| bench.run(&format!("allowlist add printers --from-file {}", bench.file("sheet.csv", text)));
+    for (text, range, note) in [
+        (
+            "#TYPE Microsoft.Exchange.Data.IPRange\n\
+             RangeFormat,LowerBound,UpperBound,Netmask,CIDRLength,Expression,Size\n\
+             CIDR,10.20.31.0,10.20.31.63,255.255.255.192,26,10.20.31.0/26,64\n",
+            "10.20.31.0/26",
+            "",
+        ),
+        ("Subnet;Description;Expires\n10.20.32.0/28;Hall;31.12.9999\n", "10.20.32.0/28", "Hall"),
+        ("CIDR,Expires\n10.20.33.0/28,9999-12-31\n", "10.20.33.0/28", ""),
+    ] {
+        add(text).exits(0);
+        let entry = bench.fake.asked("add_allowlist_entries").pop().unwrap()["entries"][0].take();
+        let found = ["range", "note", "expires_at"].map(|field| entry[field].as_str().unwrap_or_default());
+        assert_eq!(found, [range, note, ""], "{text}");
+    }
+    // The network of a device is no range to allow.
+    add("Address,Subnet\n,10.20.0.0/16\n").exits(8);
+    assert!(add("PK\x03\x04\0").exits(8).err.contains("unpack it"));
+}
+
+#[test]
 fn a_long_list_is_tried_before_anything_is_added() {
     let bench = Bench::new();
     bench.writes(&[]);

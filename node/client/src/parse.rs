@@ -97,7 +97,8 @@ fn past_of(text: &str, now: Timestamp) -> Result<Timestamp, String> {
 /// When something ends: a time from now, a date or an RFC 3339 time (in [`time_zone`] unless it has a zone), or never.
 pub fn expiry(text: &str) -> Result<Expiry, String> {
     let text = text.trim();
-    if is_endless(text) {
+    // Inventories write 9999-12-31 for no end.
+    if is_endless(text) || text.starts_with("9999-") {
         return Ok(Expiry::Never);
     }
     // Only the hyphens of a date distinguish it from a number.

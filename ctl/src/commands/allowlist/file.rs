@@ -22,6 +22,9 @@ const FILE_BYTES_MAX: u64 = 32 << 20;
 const BALANCER: &str = "is_likely_balancer";
 /// The ranges as the console exports them.
 const CONSOLE_COLUMNS: [&str; 8] = ["Range", "Note", "Owner", "Ticket", "Added", "Added by", "Last used", "Ends"];
+/// The properties of Exchange's `RemoteIPRanges`.
+const EXCHANGE_COLUMNS: [&str; 7] =
+    ["RangeFormat", "LowerBound", "UpperBound", "Netmask", "CIDRLength", "Expression", "Size"];
 
 pub(super) struct RangeFile {
     pub(super) ranges: Vec<String>,
@@ -40,7 +43,7 @@ impl RangeFile {
         };
         let columns = vec![
             vec!["range", "address", "ip", "ip address", "client ip"],
-            vec!["note", "notes", "comment"],
+            vec!["note", "notes", "comment", "description"],
             vec!["owner"],
             vec!["ticket"],
             vec!["expires", "expires_at", "ends"],
@@ -53,9 +56,16 @@ impl RangeFile {
             output::csv::columns("allowlist-list"),
             output::csv::columns("import-clients"),
             CONSOLE_COLUMNS.to_vec(),
+            EXCHANGE_COLUMNS.to_vec(),
         ];
-        let layout = Layout { columns, needed: 1, own_lists, rows_max: ALLOWLIST_ENTRIES_MAX };
-        let Some(mut rows) = sheet.rows(&layout, flags)? else {
+        let mut layout = Layout { columns, needed: 1, own_lists, rows_max: ALLOWLIST_ENTRIES_MAX };
+        let mut rows = sheet.rows(&layout, flags)?;
+        if rows.is_none() {
+            // Beside a column of addresses, such a column has the network of each device, which must not be allowed.
+            layout.columns[0].extend(["expression", "subnet", "cidr"]);
+            rows = sheet.rows(&layout, flags)?;
+        }
+        let Some(mut rows) = rows else {
             let fix = "write one range on each line: an address, first-last or a CIDR block; in a spreadsheet, call their column address";
             return Err(Failure::new(
                 Exit::Invalid,

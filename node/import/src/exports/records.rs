@@ -47,10 +47,11 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Content, InputError> {
     } else {
         csv(file, text)?
     };
-    if records.is_empty() {
-        return Err(wrong(file, "there is nothing in it", "the export has no objects", CONNECTORS));
-    }
     Ok(Content::Records(records))
+}
+
+pub(super) fn is_empty(file: &str) -> InputError {
+    wrong(file, "there is nothing in it", "the export has no objects", CONNECTORS)
 }
 
 fn csv(file: &str, text: &str) -> Result<Vec<Record>, InputError> {

@@ -61,6 +61,13 @@ pub(super) fn read(source: &Source, files: &[PathBuf], findings: &mut Findings) 
             let place = file.display().to_string();
             return Err(record::wrong(&place, "this is no export of PowerShell", "it is another XML file", CONNECTORS));
         };
+        if found.is_empty() {
+            let place = file.display().to_string();
+            if files.len() == 1 {
+                return Err(records::is_empty(&place));
+            }
+            findings.lose(&place, "an empty export", "the site has no such objects, or their export has failed");
+        }
         for record in found {
             if record.has("ExtendedRights") {
                 rights.add(&record, findings)?;
@@ -79,6 +86,9 @@ pub(super) fn read(source: &Source, files: &[PathBuf], findings: &mut Findings) 
         let place = files.first().map(|file| file.display().to_string()).unwrap_or_default();
         return Err(record::wrong(&place, "there is no receive connector", "the files have other objects", CONNECTORS));
     }
+    let connectors =
+        each_once(connectors, |record| identity(record).map(|(server, name)| format!("{server}\\{name}")))?;
+    let sending = each_once(sending, |record| Ok(record.text("Name")?.unwrap_or_else(|| record.place.clone())))?;
     // Servers share a connector if it has the same name without theirs.
     let names = connectors.iter().map(|record| identity(record).map(|(server, name)| slug(&name, &server)));
     check_connector_count(names.collect::<Result<BTreeSet<_>, _>>()?.len())?;
@@ -152,6 +162,33 @@ fn leave_shared_limits(versions: &[Version], findings: &mut Findings) {
             findings.leave_for(name, what, command!("posthousectl connector set", name).option(flag, [sum]));
         }
     }
+}
+
+/// Properties that tell which shell has made an export.
+const OF_EXPORT: [&str; 4] = ["runspaceid", "originatingserver", "pscomputername", "psshowcomputername"];
+
+/// Leaves out repeats. Each server's export has the connectors of all servers.
+fn each_once(
+    all: Vec<Record>,
+    name_of: impl Fn(&Record) -> Result<String, InputError>,
+) -> Result<Vec<Record>, InputError> {
+    let mut places = BTreeMap::<String, usize>::new();
+    let mut once: Vec<Record> = Vec::new();
+    for record in all {
+        let name = name_of(&record)?;
+        let Some(first) = places.get(&name).map(|place| &once[*place]) else {
+            places.insert(name, once.len());
+            once.push(record);
+            continue;
+        };
+        let differs = |field: &&String| first.fields.get(*field) != record.fields.get(*field);
+        let mut fields = record.fields.keys().filter(|field| !OF_EXPORT.contains(&field.to_lowercase().as_str()));
+        if let Some(field) = fields.find(differs) {
+            let cause = format!("{} has it too, with another {field}; import only the newer export", first.place);
+            return Err(record.wrong(format!("connector {name} is there twice"), cause));
+        }
+    }
+    Ok(once)
 }
 
 /// Server and name of a connector.

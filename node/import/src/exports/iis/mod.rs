@@ -97,6 +97,7 @@ fn export(
     }
     match records::parse(&place, &text)? {
         Content::Xml(document) => Ok(metabase(&place, &document, findings)),
+        Content::Records(records) if records.is_empty() => Err(records::is_empty(&place)),
         Content::Records(records) => {
             findings.lose(&place, "domains and their routes", "they are read from MetaBase.xml only");
             Ok((wmi::servers(&records)?, Vec::new()))

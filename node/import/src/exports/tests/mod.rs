@@ -104,7 +104,7 @@ fn lists_that_are_cut_off_or_lost_are_refused() {
         );
     }
     let table = "Name  RemoteIPRanges\n----  --------------\nRelay {10.0.0.1...}\n";
-    for text in [table, "", "hello", "{\"a\": ", "[1]", "<a><b/></a", "Server,Name\n\"x", "Server,Name\nEX01\n"] {
+    for text in [table, "hello", "{\"a\": ", "[1]", "<a><b/></a", "Server,Name\n\"x", "Server,Name\nEX01\n"] {
         assert!(records::parse("export", text).is_err(), "{text}");
     }
 }
