@@ -38,7 +38,8 @@ fn below(tree: &Command, path: &str, verb: &str) -> Option<String> {
 
 fn phrase(path: &str, word: &str) -> Option<String> {
     let (_, _, meant) = PHRASES.iter().find(|(at, guesses, _)| *at == path && has(guesses, word))?;
-    Some(command!("posthousectl").words(meant).to_string())
+    let remark = REMARKS.iter().find(|(command, _)| command == meant).map(|(_, remark)| format!("{remark}: "));
+    Some(format!("{}{}", remark.unwrap_or_default(), command!("posthousectl").words(meant)))
 }
 
 fn line(path: &str, last: &str) -> String {
@@ -108,6 +109,26 @@ const PHRASES: &[(&str, &str, &str)] = &[
     ("", "drain maintenance", "node drain"),
     ("", "block blocklist blacklist", "queue rules add reject --client-ip RANGE --for 30d"),
     ("audit", "list ls show get search log", "audit"),
+    ("", "unlock unblock", LOCKS),
+    ("", "renew", "tls request"),
+    ("connector", "allow permit add-ip add-range whitelist", "allowlist add"),
+    ("connector", "deny disallow remove-ip remove-range", "allowlist remove"),
+    ("connector", "rename", COPY),
+    ("connector", "copy clone", "connector create NAME --like CONNECTOR"),
+    ("credential", "unlock unblock locked", LOCKS),
+    ("directory", "unlock unblock locked", LOCKS),
+    ("device", "unlock unblock", "session refused --client-ip RANGE"),
+    ("node", "token join-token join-line invite replace", "cluster join-token create"),
+    ("queue rules add", "--route", ROUTE_RULE),
+    ("quota", "add create set new edit limit", "connector set CONNECTOR --recipients-per-hour 500"),
+    ("report", "sender senders", "report --by sender"),
+    ("report", "device devices clients top", "report --by device"),
+    ("report", "domain domains recipients", "report --by domain"),
+    ("report", "connector connectors", "report --by connector"),
+    ("report", "login logins", "report --by login"),
+    ("report", "route routes", "report --by route"),
+    ("tls", "csr req order", "tls request"),
+    ("vip", "move failover switch", "front drain"),
     ("credential", "reset-password set-password change-password password passwd reset", "credential rotate"),
     ("device", "add create allow", "allowlist add"),
     ("device", "block", "queue rules add reject --client-ip RANGE --for 30d"),
@@ -123,10 +144,48 @@ const PHRASES: &[(&str, &str, &str)] = &[
     ("route", "suspend pause hold stop", "queue rules add hold --domain DOMAIN --for 2h"),
     ("route", "resume release", "queue rules cancel"),
     ("status", "list show get", "status"),
-    ("tls", "add install upload renew replace", "tls import"),
+    ("tls", "add install upload replace", "tls import"),
+    ("tls", "renew", "tls request"),
     ("tls", "create new generate", "tls issue"),
     ("user", "reset-password set-password change-password password passwd reset", "user invite"),
 ];
+
+const LOCKS: &str = "session refused --credential USER";
+const COPY: &str = "connector create NEW --like OLD";
+const ROUTE_RULE: &str = "queue rules add hold --all --for 2h";
+
+/// What must be said before a command that does not do what was guessed.
+const REMARKS: &[(&str, &str)] = &[
+    (LOCKS, "a block after wrong passwords ends by itself; this shows what blocks a login, and until when"),
+    (COPY, "a connector keeps its name; make a copy, give it the ranges, and delete the old connector"),
+    (ROUTE_RULE, "a rule cannot name a route; name its --domain, or hold all mail"),
+];
+
+/// For each noun, the commands of other nouns that people look for there.
+const NEIGHBOURS: &[(&str, &[&str])] = &[
+    ("alias", &["rewrite", "domain"]),
+    ("allowlist", &["connector", "explain ip", "device list"]),
+    ("connector", &["allowlist add", "explain ip", "credential create", "tls import", "route"]),
+    ("credential", &["session refused --credential USER", "directory", "user"]),
+    ("device", &["allowlist add", "session refused", "message trace"]),
+    ("directory", &["credential create", "credential test", "session refused --credential USER"]),
+    ("domain", &["route add", "dkim add", "alias"]),
+    ("front", &["vip", "node drain"]),
+    ("message", &["queue", "session refused", "report"]),
+    ("node", &["cluster join-token create", "front drain", "cluster upgrade"]),
+    ("queue", &["message trace", "message resend", "route test"]),
+    ("quota", &["connector set --recipients-per-hour 500", "credential set --recipients-per-day 500", "queue release"]),
+    ("rewrite", &["alias", "connector set --rewrite-sender ADDRESS"]),
+    ("route", &["queue rules add", "domain", "dkim"]),
+    ("session", &["explain ip", "log", "device list"]),
+    ("tls", &["connector set --tls-certificate-name NAME", "route set --tls verified"]),
+    ("user", &["api-token", "credential", "console"]),
+    ("vip", &["front list", "front drain"]),
+];
+
+pub(crate) fn neighbours(noun: &str) -> &'static [&'static str] {
+    NEIGHBOURS.iter().find(|(own, _)| *own == noun).map_or(&[], |(_, commands)| commands)
+}
 
 /// Parts of a guessed name, the section, and its main keys. The first row that fits decides.
 const SECTIONS: &[(&str, &str, &[&str])] = &[
@@ -158,7 +217,8 @@ mod tests {
     #[test]
     fn each_advised_command_exists() {
         let mut tree = crate::cli::command();
-        for meant in PHRASES.iter().map(|row| row.2).chain(NOUNS.iter().map(|row| row.1)) {
+        let neighbours = NEIGHBOURS.iter().flat_map(|(noun, commands)| commands.iter().chain([noun]).copied());
+        for meant in PHRASES.iter().map(|row| row.2).chain(NOUNS.iter().map(|row| row.1)).chain(neighbours) {
             let line = format!("posthousectl {meant} --help").replace("RANGE", "10.20.31.7");
             let error = tree.try_get_matches_from_mut(line.split(' ')).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::DisplayHelp, "{line}");

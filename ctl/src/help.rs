@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use clap::builder::{PossibleValue, StyledStr};
 use clap::{Arg, Command};
 
+use crate::guesses;
 use crate::output::wrap;
 
 /// Columns of a page.
@@ -59,6 +60,11 @@ fn page(command: &Command, path: &str) -> String {
     }
     for paragraph in &notes {
         let _ = write!(out, "\n{}", laid_out(paragraph));
+    }
+    let neighbours = path.split_once(' ').map(|(_, noun)| guesses::neighbours(noun)).unwrap_or_default();
+    if !neighbours.is_empty() {
+        out.push_str("\nSee also:\n");
+        neighbours.iter().for_each(|command| _ = writeln!(out, "  posthousectl {command}"));
     }
     if !is_first {
         out.push_str("\nGlobal options: posthousectl --help\n");

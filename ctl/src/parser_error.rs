@@ -197,6 +197,9 @@ mod tests {
             ("posthousectl route set r --test a@b.example", ["--test needs =", "write --test=a@b.example"]),
             ("posthousectl status -w 5s", ["-w needs = before its value", "write -w=5s"]),
             ("posthousectl status --strict 5s", ["unexpected argument '5s'", "usage: posthousectl status"]),
+            ("posthousectl login unlock erp", ["ends by itself", "--credential USER"]),
+            ("posthousectl connector rename a b", ["keeps its name", "--like OLD"]),
+            ("posthousectl queue rules add hold --route default", ["cannot name a route", "--all"]),
             ("posthousectl setup", ["unknown command: posthousectl setup", "sudo posthouse setup"]),
             ("posthousectl domain show", ["missing: DOMAIN", "usage: posthousectl domain show DOMAIN"]),
             ("posthousectl queue list --state gone", ["'gone' is not valid for --state", "ready, retry, active, held"]),
@@ -229,6 +232,11 @@ mod tests {
             ("list aliases", "alias list"),
             ("Get-ReceiveConnector", "connector list"),
             ("route frobnicate", "route --help"),
+            ("connector allow printers 10.20.5.0/24", "allowlist add"),
+            ("quota add", "connector set CONNECTOR --recipients-per-hour 500"),
+            ("node join-line", "cluster join-token create"),
+            ("report senders", "report --by sender"),
+            ("certificate csr", "tls request"),
         ] {
             let text = refusal(&format!("posthousectl {guess}"));
             assert!(text.ends_with(&format!("Fix    posthousectl {meant}\n")), "{guess}: {text}");

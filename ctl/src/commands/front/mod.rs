@@ -193,10 +193,26 @@ async fn list(console: &Console) -> Result<Exit, Failure> {
     console.out.list("front-list", &reply, "fronts", "name", || table(&reply.fronts))?;
     if matches!(console.out.format, Format::Table | Format::Wide) {
         let mut page = console.out.page();
+        for front in &reply.fronts {
+            held_by(front).iter().for_each(|address| page.line(&format!("{address} is on {}", front.name)));
+        }
         reply.fronts.iter().filter_map(front_trouble).for_each(|trouble| page.warning(&trouble));
         page.print()?;
     }
     Ok(Exit::Done)
+}
+
+fn held_by(front: &Front) -> &[String] {
+    front.report.as_ref().map_or(&[], |report| &report.virtual_addresses)
+}
+
+/// Says so if the front on the machine of a drained node has a virtual IP. `posthouse setup` gives it this name.
+pub(super) async fn note_held_addresses(client: &mut Client, node: &str) {
+    let all = fronts(client).await.unwrap_or_default().fronts;
+    if let Some(front) = all.iter().find(|front| front.name == format!("front-{node}") && !held_by(front).is_empty()) {
+        let drain = posthouse_policy::advice::command!("posthousectl front drain", front.name);
+        output::note(&format!("{} stays on this machine; to move it: {drain}", held_by(front).join(", ")));
+    }
 }
 
 /// The table of fronts.

@@ -151,6 +151,8 @@ pub(crate) struct DeliverAloneArgs {
 With --move-queue, another node takes the messages that wait, and the command ends by saying whether the machine can be
 switched off; if not, it exits with 1. The queue goes on moving after a restart, until node resume.
 
+The virtual IP stays where it is: front drain moves it.
+
 With --local, the node on this machine drains itself, also without a leader, until node resume --local or a restart.")]
 pub(crate) struct DrainArgs {
     /// Name of the node
@@ -367,6 +369,7 @@ async fn drain(args: DrainArgs, console: &Console) -> Result<Exit, Failure> {
     if args.write.dry_run {
         return Ok(exit);
     }
+    super::front::note_held_addresses(&mut client, &name).await;
     if let Some(deadline) = args.deadline {
         until_idle(&mut client, &name, deadline, &reason).await?;
     }
