@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use clap::builder::{PossibleValue, StyledStr};
 use clap::{Arg, Command};
+use posthouse_policy::advice::command;
 
 use crate::guesses;
 use crate::output::wrap;
@@ -64,7 +65,9 @@ fn page(command: &Command, path: &str) -> String {
     let neighbours = path.split_once(' ').map(|(_, noun)| guesses::neighbours(noun)).unwrap_or_default();
     if !neighbours.is_empty() {
         out.push_str("\nSee also:\n");
-        neighbours.iter().for_each(|command| _ = writeln!(out, "  posthousectl {command}"));
+        for words in neighbours {
+            let _ = writeln!(out, "  {}", command!("posthousectl").words(words));
+        }
     }
     if !is_first {
         out.push_str("\nGlobal options: posthousectl --help\n");

@@ -146,7 +146,7 @@ fn explain(name: &str, standby: Standby) -> Option<(String, Remedy)> {
             (format!("{name} is drained"), Remedy::run("", command!("posthousectl front resume", name)))
         }
         Standby::LacksKeepalived => {
-            (format!("no keepalived asks {name}"), Remedy::run(there, command!("systemctl status keepalived")))
+            (format!("keepalived does not check {name}"), Remedy::run(there, command!("systemctl status keepalived")))
         }
         Standby::LacksNodes => {
             (format!("{name} reaches no node"), Remedy::run("", command!("posthousectl front backends -o wide")))

@@ -52,12 +52,16 @@ impl<'a> Field<'a> {
     }
 
     pub(crate) fn show(&self, visit: &Visit) -> Html {
+        match self.secret.is_some() && visit.params.text(RETYPE) == self.name {
+            true => Self { hint: RETYPE_HINT, is_needed: true, ..*self }.control(visit),
+            false => self.control(visit),
+        }
+    }
+
+    fn control(&self, visit: &Visit) -> Html {
         // Other pages can have several forms, and one form must not get the password of another.
         let typed_secret = visit.change.and(self.secret).and_then(|field| visit.typed_secret(field));
         let name = self.name;
-        if self.secret.is_some() && self.hint != RETYPE_HINT && visit.params.text(RETYPE) == name {
-            return Self { hint: RETYPE_HINT, is_needed: true, ..*self }.show(visit);
-        }
         let value = typed_secret.as_deref().or_else(|| visit.params.exact(name)).unwrap_or(self.value);
         // Several forms of one page can have a field of the same name.
         let hint = (!self.hint.is_empty() && !self.hint.eq_ignore_ascii_case(self.label))
