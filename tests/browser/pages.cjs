@@ -26,6 +26,7 @@ function fields() {
     "/reports": ["", "since=today"],
     "/reports/list": ["of=devices"],
     "/ca.pem": null,
+    "/Posthouse.psm1": null,
     "/messages": ["", `id=${id}`, "status=kept", "address=office@partner.example", "since=soon"],
     "/devices": ["", "state=silent", "state=all", "address=127.0.44.18", "address=127.0.31.7"],
     "/devices/test": ["", "address=127.0.9.9&recipient=a@partner.example"],

@@ -112,6 +112,7 @@ const PAGES: &[Route] = &[
     view("/settings", "Settings", Section::Settings, handler!(settings::page)),
     view("/people", "People", Section::People, handler!(people::page)),
     view("/tokens", "API tokens", Section::Tokens, handler!(people::tokens)),
+    view("/Posthouse.psm1", "The PowerShell module", Section::Tokens, handler!(people::powershell_module)),
     Route {
         role: Some(Task::Administer.role()),
         ..view("/audit", "Audit", Section::Audit, handler!(audit::page)).searching("audit")

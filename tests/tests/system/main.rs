@@ -9,6 +9,7 @@ mod installed;
 mod interfaces;
 mod moving_in;
 mod operations;
+mod powershell;
 mod receiving;
 mod records;
 mod unattended;

@@ -86,7 +86,22 @@ pub(crate) async fn tokens(visit: &Visit) -> Result<Answer, Failure> {
     let active = all.iter().filter(|token| token.state() == AccessState::Active).count() as u64;
     let lead = format!("{} can call the JSON API and gRPC.", count(active, "token"));
     let top = head(visit, "API tokens", &[begin("New token", "/change/new-token", &[])], &lead);
-    list.answer(visit, |table| Page::new("API tokens", html! { (top) (table) (Command::new("api-token list")) }))
+    let content = |table| {
+        html! {
+            (top)
+            (table)
+            p { a href="/Posthouse.psm1" { "Download the PowerShell module" } }
+            (Command::new("api-token list"))
+        }
+    };
+    list.answer(visit, |table| Page::new("API tokens", content(table)))
+}
+
+/// The module as one file, which works without its manifest.
+pub(crate) async fn powershell_module(_visit: &Visit) -> Result<Answer, Failure> {
+    let bytes = include_bytes!("../../../../deploy/powershell/Posthouse/Posthouse.psm1").to_vec();
+    // A browser may add ".txt" to the name of a text file.
+    Ok(Answer::File { name: "Posthouse.psm1", media_type: "application/octet-stream", bytes })
 }
 
 fn row(visit: &Visit, person: &v1::Administrator, [first, second]: [Cell; 2]) -> Vec<Cell> {
