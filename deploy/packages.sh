@@ -87,6 +87,7 @@ for name in node front peers; do
         >"$tree/usr/lib/systemd/system/posthouse-$name.service"
 done
 install -D -m 644 -t "$tree/usr/share/doc/posthouse/examples/monitoring" "$root"/deploy/monitoring/*
+install -D -m 644 -t "$tree/usr/share/posthousectl/powershell/Posthouse" "$root"/deploy/powershell/Posthouse/*
 
 # ---- .deb ---------------------------------------------------------------------------------------------------------
 cp -r "$root/deploy/debian" "$root/CHANGELOG.md" "$source/"

@@ -70,4 +70,5 @@ fi
 %license /usr/share/licenses/posthousectl
 /usr/share/man/man1/posthousectl.1
 /usr/share/man/man1/posthousectl-*.1
+/usr/share/posthousectl
 /usr/share/zsh/site-functions/_posthousectl

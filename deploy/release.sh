@@ -63,6 +63,7 @@ build() {
     mkdir "$work/$name"
     mv "$unpacked"/usr/bin/* "$unpacked/usr/share/licenses/posthouse/components.txt" "$work/$name"
     cp "$root"/{LICENSE,CHANGELOG.md} "$root"/deploy/{*.service,*.example.toml} "$work/$name"
+    mv "$unpacked/usr/share/posthousectl/powershell" "$work/$name"
     tar --create --gzip --file "$made/$name.tar.gz" --directory "$work" --sort=name --owner=0 --group=0 --numeric-owner \
         --mtime="@$(git -C "$root" log -1 --format=%ct)" "$name"
     mkdir -p "$out/$tag"

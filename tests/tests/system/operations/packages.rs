@@ -114,6 +114,7 @@ fn examples_and_pages_are_there(site: &Site) {
          ls node.toml front.toml monitoring/{alerts.yml,prometheus.yml,grafana-dashboard.json}
          ls /usr/share/{bash-completion/completions/,zsh/vendor-completions/_}posthouse{,ctl}
          ls /usr/share/licenses/posthouse{,ctl}/components.txt
+         ls /usr/share/posthousectl/powershell/Posthouse/Posthouse.{psd1,psm1}
          ls /etc/needrestart/conf.d/posthouse.conf
          man --where posthouse posthousectl posthousectl-connector-create",
     );

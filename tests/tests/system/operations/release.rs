@@ -90,6 +90,7 @@ impl Releases {
         let components = self.run(
             r#"cd got; tar -xf *.tar.gz; cd posthouse-$VERSION-linux-*/
                ./posthouse --version; ./posthousectl --version; ls LICENSE posthouse-{node,front}.service
+               ls powershell/Posthouse/Posthouse.{psd1,psm1}
                dpkg-deb --field ../posthouse_*.deb Depends | grep ca-certificates
                rpm -qp --requires ../posthouse-[0-9]*.rpm | grep ca-certificates
                cmp components.txt ../*-components.txt; cat components.txt; cd ../..; rm -r got"#,
