@@ -4,6 +4,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . deploy/lib.sh
+. tests/gate/powershell.sh
 tools=$1
 
 install_packages bind9-utils curl git jq swaks msmtp s-nail python3 python3-venv procps openssl python3-aiosmtpd \
@@ -66,6 +67,10 @@ if [ "${2:-}" = --extended ]; then
     if ! command -v pwsh >/dev/null && command -v micromamba >/dev/null && [ ! -e "$tools/powershell/bin/pwsh" ]; then
         echo "installing PowerShell"
         micromamba create --quiet --yes --prefix "$tools/powershell" --channel conda-forge powershell
+    fi
+    if has_powershell "$tools" && [ ! -d "$tools/powershell-modules/PSScriptAnalyzer" ]; then
+        echo "installing PSScriptAnalyzer"
+        install_script_analyzer "$tools" || echo "PSScriptAnalyzer could not be installed from the PowerShell Gallery"
     fi
     if command -v micromamba >/dev/null && [ ! -e "$tools/actionlint/bin/actionlint" ]; then
         echo "installing actionlint"

@@ -4,6 +4,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . deploy/lib.sh
 . tests/gate/parts.sh
+. tests/gate/powershell.sh
 
 usage() {
     cat <<'END'
@@ -205,6 +206,15 @@ check_workflows() {
     fi
 }
 
+check_powershell_module() {
+    if has_powershell "$tools" && [ -d "$tools/powershell-modules/PSScriptAnalyzer" ]; then
+        run_script_analyzer "$tools"
+    else
+        echo "SKIPPED the check of the PowerShell module: PSScriptAnalyzer comes from the PowerShell Gallery, by pwsh" \
+            >>"$POSTHOUSE_GATE"
+    fi
+}
+
 # prepare_as_root FLAG
 prepare_as_root() {
     [ "$(id -u)" = 0 ] || { echo 'error  these tests need root: sudo -E env "PATH=$PATH" tests/run.sh' "$1" >&2; exit 2; }
@@ -232,8 +242,9 @@ prepare_long_tests() {
 extended() {
     local status=0
     prepare_as_root --extended
-    step "workflows, licences and fuzz targets"
+    step "workflows, PowerShell module, licences and fuzz targets"
     check_workflows
+    check_powershell_module
     check_licences
     # Not of the workspace, and built from its sources: what they need must be there too.
     cargo check --locked --quiet --manifest-path tests/fuzz/Cargo.toml
