@@ -163,8 +163,9 @@ function Get-PhReceiveConnector {
             $PSCmdlet.WriteError((Format-Problem $text -Id ConnectorNotFound -Category ObjectNotFound))
         }
         foreach ($connector in $found) {
-            $script:RevisionsRead[$connector.name] = $connector.revision
-            ConvertFrom-ApiConnector $connector
+            $shown = ConvertFrom-ApiConnector $connector
+            $script:LastRead[$connector.name] = @{ Revision = $connector.revision; Ranges = "$($shown.RemoteIPRanges)" }
+            $shown
         }
     }
 }
@@ -231,7 +232,7 @@ function Set-PhReceiveConnector {
     and -Rights in place of Add-ADPermission. "Get-Command Set-PhReceiveConnector -Syntax" lists them.
 
     -RemoteIPRanges takes @{Add=...}, @{Remove=...}, or the whole list. Ranges that stay keep their notes and expiry. A
-    whole list is refused if the connector's settings were changed after this session read them. Every other list
+    whole list is refused if the connector or its ranges were changed after this session read them. Every other list
     replaces the old list.
 
     With -WhatIf the service checks the change and names the devices that it would stop, and does not make it.
@@ -278,7 +279,7 @@ function Set-PhReceiveConnector {
 
         Invoke-Change $changes
         if (-not $WhatIfPreference) {
-            $script:RevisionsRead.Remove($name)
+            $script:LastRead.Remove($name)
         }
     }
 }
@@ -731,13 +732,24 @@ function ConvertTo-ConnectorChange([string] $Name, $Parameters, $Options) {
     }
 
     $connector = ConvertTo-ApiConnector $Name $others
-    if ($connector.ContainsKey('remote_ip_ranges')) {
-        $Options = $Options + @{ if_revision = $script:RevisionsRead[$Name] }
+    $read = $script:LastRead[$Name]
+    if ($read -and $connector.ContainsKey('remote_ip_ranges')) {
+        Assert-SameRange $Name $read.Ranges
+        $Options = $Options + @{ if_revision = $read.Revision }
     }
     # An operator may change ranges, but no settings.
     $hasSettings = $connector.Count -gt 1
     if ($hasSettings -or -not $changesSingleRanges) {
         @{ put_connector = @{ connector = $connector; options = $Options } }
+    }
+}
+
+# The revision of a connector does not count changes of single ranges.
+function Assert-SameRange([string] $Name, [string] $RangesRead) {
+    $present = (Invoke-Call ListConnectors @{}).connectors | Where-Object { $_.name -ceq $Name }
+    if ($present -and "$((ConvertFrom-ApiConnector $present).RemoteIPRanges)" -ne $RangesRead) {
+        $text = "The ranges of connector `"$Name`" were changed after this session read them. Read them again. (PH-REV-001)"
+        throw (Format-Problem $text -Id PH-REV-001 -Category InvalidOperation)
     }
 }
 
@@ -1067,8 +1079,8 @@ function ConvertFrom-ApiProblem($Problem, [int] $Status) {
 
 # The HttpClient of Connect-Posthouse. Invoke-RestMethod would keep the token in its errors, and print it with -Debug.
 $script:Client = $null
-# The revision at which this session last read each connector, until it changes that connector.
-$script:RevisionsRead = [hashtable]::new([StringComparer]::Ordinal)
+# The revision and the ranges with which this session last read each connector, until it changes that connector.
+$script:LastRead = [hashtable]::new([StringComparer]::Ordinal)
 
 # Ranges in one reply, and messages of each node.
 $PageSize = 1000
@@ -1129,7 +1141,7 @@ function Close-Connection {
         $script:Client.Dispose()
     }
     $script:Client = $null
-    $script:RevisionsRead.Clear()
+    $script:LastRead.Clear()
 }
 
 # Returns the reply, or throws the problem. Requests and replies may have secrets, so neither is ever printed.

@@ -316,6 +316,10 @@ function Test-AnOutdatedListIsRefused {
     Get-PhReceiveConnector Values | Set-PhReceiveConnector -Comment mine
     Set-PhReceiveConnector Values -RemoteIPRanges ($ranges + '10.1.2.1')
     Assert-Equal (Get-PhReceiveConnector Values).RemoteIPRanges ($ranges + '10.1.2.1')
+
+    $null = Invoke-Posthouse AddAllowlistEntries @{ connector = 'Values'; ranges = @('10.1.2.9') }
+    Assert-Like (Get-Failure { Set-PhReceiveConnector Values -RemoteIPRanges $ranges }) '*PH-REV-001*'
+    Set-PhReceiveConnector Values -RemoteIPRanges @{ Remove = '10.1.2.9' } 3>$null
 }
 
 function Test-AnOperatorChangesOnlyRanges {
