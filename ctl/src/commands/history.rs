@@ -96,7 +96,9 @@ pub(crate) struct DiffArgs {
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl history undo 41 --reason 'wrong printer'
-  posthousectl history undo last --dry-run")]
+  posthousectl history undo last --dry-run
+
+It asks before the change. In a script, add --yes.")]
 #[command(
     after_help = "This needs the role that the change needed, and is refused if one of its objects has changed since. \
                         Changes of credentials, certificates, tokens, nodes and fronts cannot be undone."

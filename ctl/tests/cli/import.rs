@@ -312,15 +312,16 @@ fn a_connector_of_one_server_needs_a_decision() {
 
 #[test]
 fn repeated_and_empty_exports_change_nothing() {
-    let once = Written::by(&exchange(&ALL));
-    let twice = Written::by(&exchange(&[ALL, ALL].concat()));
+    let all = format!("{} --prefer EX01", exchange(&ALL));
+    let once = Written::by(&all);
+    let twice = Written::by(&format!("{} --prefer EX01", exchange(&[ALL, ALL].concat())));
     assert_eq!((&twice.config, &twice.report["to_do"]), (&once.config, &once.report["to_do"]));
 
     let dir = tempfile::tempdir().unwrap();
     let (empty, changed) = (dir.path().join("empty.xml"), dir.path().join("later.json"));
     std::fs::write(&empty, "<Objs Version=\"1.1.0.1\" xmlns=\"http://schemas.microsoft.com/powershell/2004/04\" />")
         .unwrap();
-    let with_empty = Written::by(&format!("{} {}", exchange(&ALL), empty.display()));
+    let with_empty = Written::by(&format!("{all} {}", empty.display()));
     assert!(with_empty.config == once.config && with_empty.has_lost("an empty export"));
 
     let text = std::fs::read_to_string(fixture("exchange/ex02.json")).unwrap();

@@ -272,8 +272,7 @@ mod tests {
             let refusal = read_named(&dir, names).err().expect(names).to_string();
             assert!(refusal.contains(words), "{names}: {refusal}");
         }
-        let without_key = read_named(&dir, "smtp.pem").err().unwrap();
-        assert!(without_key.0.fix.contains("--key FILE"), "{without_key}");
+        assert_eq!(read_named(&dir, "smtp.pem").unwrap().key_pem, "");
         for name in ["der.p7b", "ber.p7b"] {
             let bytes = fs::read(dir.path().join(name)).unwrap();
             for at in (0..70).chain((70..bytes.len()).step_by(41)) {

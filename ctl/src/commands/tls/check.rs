@@ -301,7 +301,7 @@ impl Seen {
             let _ = writeln!(out, "  {}      {yes}  {state}", version.version);
         }
         out.push_str(
-            "  TLS 1.0/1.1  no   never offered; older clients need a connector without TLS for their addresses\n",
+            "  TLS 1.0/1.1  not tried; only the addresses of a connector with --old-tls get them\n",
         );
         for (index, certificate) in self.chain.iter().enumerate() {
             let what = if index == 0 { "certificate" } else { "signed by  " };

@@ -296,7 +296,8 @@ impl Driver<'_> {
             return true;
         }
         counter!(AUTH, "result" => "put_off").increment(1);
-        "too many wrong passwords from this address; it may try again in a minute".clone_into(&mut self.context.cause);
+        "too many wrong passwords from this address; the block ends at the latest a minute after this refusal"
+            .clone_into(&mut self.context.cause);
         false
     }
 
