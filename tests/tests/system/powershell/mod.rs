@@ -31,7 +31,7 @@ fn the_powershell_module_manages_a_cluster() {
 
 fn download_the_module(cluster: &TestCluster) {
     let viewer = cluster.invited("vera", "viewer");
-    viewer.get("/tokens").has(200, &["href=\"/Posthouse.psm1\""]);
+    viewer.get("/tokens").has(200, &["Download the PowerShell module"]);
     let download = viewer.get("/Posthouse.psm1");
     assert_eq!(download.header("content-disposition"), "attachment; filename=\"Posthouse.psm1\"");
     std::fs::write(cluster.path().join("Posthouse.psm1"), &download.body).unwrap();
