@@ -31,7 +31,7 @@ use super::kinds::request_keys;
 use super::kinds::{self, alerts, changes_of_rows, directories};
 use super::refusals::{denied, exists, invalid, missing_from, not_found, revision_moved, uninitialised};
 use super::settings;
-use super::warnings::routes::{warn_of_lost_routes, warn_of_missing_route, warn_of_twin_route};
+use super::warnings::routes::{warn_of_changed_route, warn_of_lost_routes, warn_of_missing_route, warn_of_twin_route};
 use super::{
     AUDIT_RECORDS_MAX, AcceptedDomain, Administrator, AuditEvent, AuditRecord, AuditVerb, CertificateName, Change,
     ClusterState, Command, HISTORY_OBJECTS_PER_CHANGE_MAX, NewCluster, ObjectKey, Objects, Outcome, Refusal, RelayGain,
@@ -516,10 +516,13 @@ fn put_route(
     if found.is_some_and(|found| *found.value == *route) {
         return Ok(Done::default());
     }
-    let before = state.clone();
-    put(&mut state.routes, revision, name.clone(), Arc::new(route.clone()));
+    let stored = Arc::new(route.clone());
+    let mut warnings = warn_of_changed_route(state, &stored);
+    // While a copy of the state exists, storing a route copies all routes.
+    let before = route.tls_certificate_name.is_some().then(|| state.clone());
+    put(&mut state.routes, revision, name.clone(), stored);
     let done = audited(AuditVerb::of_put(create), ObjectKey::Route(name.clone()));
-    let mut warnings = [warn_of_lost_routes(&before, state), warn_of_missing_certificates(&before, state)].concat();
+    warnings.extend(before.iter().flat_map(|before| warn_of_missing_certificates(before, state)));
     warnings.extend(warn_of_twin_route(state, route));
     Ok(Done { warnings, ..done })
 }

@@ -1,12 +1,13 @@
 //! Warns of accepted domains without a route, or whose messages could loop back to this cluster, and of routes that only
 //! their names tell apart. Warnings are not part of the state.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use posthouse_smtp::mail::Domain;
 
 use crate::advice::{Warning, command};
-use crate::route::{RouteTable, SendConnector};
+use crate::route::{AddressSpace, RouteTable, SendConnector};
 use crate::state::{AcceptedDomain, ClusterState};
 
 /// Most domains named in one answer; the others are counted.
@@ -40,11 +41,37 @@ pub(in crate::state) fn warn_of_missing_route(state: &ClusterState, domain: &Acc
 
 /// Warns of accepted domains that lost their route by this change, or got one that may loop.
 pub(in crate::state) fn warn_of_lost_routes(before: &ClusterState, state: &ClusterState) -> Vec<Warning> {
-    let (old, new) = (routes_of(before), routes_of(state));
-    let mut lost = state.domains.values().filter_map(|found| {
-        let domain = &found.value;
-        let now = route_problem(&new, domain)?;
-        let is_old = before.domains.contains_key(&domain.name) && route_problem(&old, domain).as_ref() == Some(&now);
+    let domains = state.domains.values().map(|found| &found.value);
+    new_problems(before, [&routes_of(before), &routes_of(state)], domains)
+}
+
+/// The same for a `route` that is about to be stored. A route for single domains concerns only these, so that hundreds of
+/// such changes do not each read all routes into tables.
+pub(in crate::state) fn warn_of_changed_route(state: &ClusterState, route: &Arc<SendConnector>) -> Vec<Warning> {
+    fn exact(space: &AddressSpace) -> Option<&str> {
+        if let AddressSpace::Exact(domain) = space { Some(domain.as_str()) } else { None }
+    }
+    let present = state.routes.get(&route.name).map(|found| &found.value);
+    let spaces = present.into_iter().chain([route]).flat_map(|route| &route.address_spaces);
+    let only: Option<BTreeSet<&str>> = spaces.map(exact).collect();
+    let is_concerned = |domain: &str| only.as_ref().is_none_or(|only| only.contains(domain));
+
+    let all = state.routes.values().map(|found| &found.value);
+    let near = all.filter(|other| other.address_spaces.iter().any(|space| exact(space).is_none_or(is_concerned)));
+    let old = RouteTable::build(near.clone().cloned());
+    let new = RouteTable::build(near.filter(|other| other.name != route.name).chain([route]).cloned());
+    let domains = state.domains.values().map(|found| &found.value).filter(|domain| is_concerned(&domain.name));
+    new_problems(state, [&old, &new], domains)
+}
+
+fn new_problems<'a>(
+    before: &ClusterState,
+    [old, new]: [&RouteTable; 2],
+    domains: impl Iterator<Item = &'a AcceptedDomain>,
+) -> Vec<Warning> {
+    let mut lost = domains.filter_map(|domain| {
+        let now = route_problem(new, domain)?;
+        let is_old = before.domains.contains_key(&domain.name) && route_problem(old, domain).as_ref() == Some(&now);
         (!is_old).then_some(now)
     });
     let mut warnings: Vec<Warning> = lost.by_ref().take(SHOWN_MAX).collect();
@@ -136,6 +163,29 @@ mod tests {
         let found = warnings(&mut state, 5, Change::DeleteRoute { name: "default".to_owned() });
         assert_eq!(found.len(), 2, "{found:?}");
         assert!(found[0].contains(fix) && found[1].contains("route add '*.lab.example' --to HOST"), "{found:?}");
+    }
+
+    #[test]
+    fn the_near_routes_give_the_warnings_of_all_routes() {
+        const SPACES: [&str; 5] = ["*", "*.a.example", "a.example", "b.a.example", "c.example"];
+        let mut state = begun();
+        apply_all(
+            &mut state,
+            &[accept("a.example", true), accept("b.a.example", false), accept("c.example", false)],
+            2,
+        );
+        let (mut number, mut warned) = (1_usize, 0);
+        for revision in 10..400 {
+            number = number * 75 % 65_537;
+            let (name, host) = (format!("r{}", number % 3), number.is_multiple_of(2).then_some("hub.example"));
+            let Change::PutRoute { route, .. } = route(&name, SPACES[number / 6 % 5], host) else { panic!() };
+            let before = state.clone();
+            let near = warn_of_changed_route(&before, &Arc::new((*route).clone()));
+            warnings(&mut state, revision, Change::PutRoute { create: !before.routes.contains_key(&name), route });
+            assert_eq!(near, warn_of_lost_routes(&before, &state), "revision {revision}");
+            warned += near.len();
+        }
+        assert!(warned > 100, "{warned}");
     }
 
     #[test]
