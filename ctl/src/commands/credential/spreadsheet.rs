@@ -24,6 +24,8 @@ use crate::secret_files::new_file::NewFile;
 const FILE_BYTES_MAX: u64 = 2 << 20;
 /// Time for the cluster to hash the passwords of the longest list.
 const HASHING_TIME: Duration = Duration::from_secs(120);
+/// From so many logins on, the wait is announced.
+const SLOW_FROM: usize = 100;
 
 pub(super) async fn create(path: &Path, args: &CreateArgs, console: &Console) -> Result<Exit, Failure> {
     let sheet = Sheet::open(path, FILE_BYTES_MAX)?;
@@ -52,6 +54,9 @@ pub(super) async fn create(path: &Path, args: &CreateArgs, console: &Console) ->
     let users: Vec<String> = credentials.iter().map(|one| user(one).to_owned()).collect();
     let request = CreateCredentialsRequest { credentials, options: Some(args.write.options(false)) };
     client.set_timeout(console.global.timeout.max(HASHING_TIME));
+    if users.len() >= SLOW_FROM {
+        output::note(&format!("hashing the passwords of {} logins, at about 50 a second", users.len()));
+    }
     let reply = client.write(rpc::CreateCredentials, &request).await?;
     let written = reply.write.unwrap_or_default();
     let passwords =
