@@ -22,7 +22,7 @@ pub(crate) async fn connectors(client: &mut Client) -> Result<ListConnectorsRepl
 /// # Errors
 /// When the cluster does not answer.
 pub(super) async fn with_usage(client: &mut Client) -> Result<ListConnectorsReply, Failure> {
-    client.read(rpc::ListConnectors, &ListRequest { with_usage: true }).await
+    client.read(rpc::ListConnectors, &ListRequest { with_usage: true, ..Default::default() }).await
 }
 
 /// The names of all connectors, for suggestions.

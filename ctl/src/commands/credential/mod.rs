@@ -129,8 +129,14 @@ pub(crate) async fn run(command: CredentialCommand, console: &Console) -> Result
     match command {
         CredentialCommand::List => list(console, &with_usage(&mut console.client().await?).await?),
         CredentialCommand::Show { user } => {
-            let reply = with_usage(&mut console.client_in_zone().await?).await?;
+            let mut client = console.client_in_zone().await?;
             let user = user.trim().to_lowercase();
+            let request = ListRequest { with_usage: true, user: user.clone() };
+            let mut reply = client.read(rpc::ListCredentials, &request).await?;
+            if reply.credentials.is_empty() {
+                // The error names a similar login.
+                reply = credentials(&mut client).await?;
+            }
             let found = CREDENTIAL.find(reply.credentials, &user, |credential| &credential.user)?;
             show(console, &found)?;
             note_missing(console, reply.usage.as_ref());
@@ -243,7 +249,7 @@ async fn credentials(client: &mut Client) -> Result<ListCredentialsReply, Failur
 
 /// All credentials with their last use on every node.
 async fn with_usage(client: &mut Client) -> Result<ListCredentialsReply, Failure> {
-    client.read(rpc::ListCredentials, &ListRequest { with_usage: true }).await
+    client.read(rpc::ListCredentials, &ListRequest { with_usage: true, ..Default::default() }).await
 }
 
 async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {

@@ -70,7 +70,7 @@ pub(crate) async fn run(command: AlertCommand, console: &Console) -> Result<Exit
         AlertCommand::Add(args) => (args, true),
         AlertCommand::Set(args) => (args, false),
         AlertCommand::List => {
-            let reply = client.read(rpc::ListAlerts, &ListRequest { with_usage: true }).await?;
+            let reply = client.read(rpc::ListAlerts, &ListRequest { with_usage: true, ..Default::default() }).await?;
             console.out.list("alert-list", &reply, "alerts", "name", || rows(&reply.alerts))?;
             return Ok(Exit::Done);
         }

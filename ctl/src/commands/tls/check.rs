@@ -300,9 +300,7 @@ impl Seen {
             let yes = if version.offered { "yes" } else { "no " };
             let _ = writeln!(out, "  {}      {yes}  {state}", version.version);
         }
-        out.push_str(
-            "  TLS 1.0/1.1  not tried; only the addresses of a connector with --old-tls get them\n",
-        );
+        out.push_str("  TLS 1.0/1.1  not tried; only the addresses of a connector with --old-tls get them\n");
         for (index, certificate) in self.chain.iter().enumerate() {
             let what = if index == 0 { "certificate" } else { "signed by  " };
             let _ = writeln!(out, "  {what}  {}", certificate.subject);

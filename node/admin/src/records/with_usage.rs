@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::credential::Credential;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::is_internal;
@@ -31,8 +32,11 @@ pub(crate) async fn connectors(context: &Arc<Context>, request: &v1::ListRequest
 pub(crate) async fn credentials(context: &Arc<Context>, request: &v1::ListRequest) -> v1::ListCredentialsReply {
     let view = context.view();
     let now_ms = now_ms();
-    let credentials = view.state.credentials.values().map(|found| convert::credential_out(found, now_ms));
-    let mut credentials: Vec<v1::Credential> = credentials.collect();
+    let out = |found| convert::credential_out(found, now_ms);
+    let mut credentials: Vec<v1::Credential> = match request.user.as_str() {
+        "" => view.state.credentials.values().map(out).collect(),
+        user => view.state.credentials.get(&Credential::canonical_user(user)).map(out).into_iter().collect(),
+    };
     let usage = match request.with_usage {
         true => Some(crate::records::usage::of_credentials(context, &mut credentials).await),
         false => None,

@@ -17,7 +17,7 @@ use crate::ui::text::count;
 use crate::visit::{Answer, Page, Visit};
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
-    let all = visit.ask(rpc::ListAlerts, &v1::ListRequest { with_usage: true }).await?.alerts;
+    let all = visit.ask(rpc::ListAlerts, &v1::ListRequest { with_usage: true, ..Default::default() }).await?.alerts;
     let row = |alert: &v1::Alert| {
         let named = [("name", alert.name.as_str())];
         let buttons = [begin("Edit", "/change/edit-alert", &named), begin("Remove", "/change/remove-alert", &named)];

@@ -45,7 +45,7 @@ pub(crate) fn who_may(connector: &Connector) -> String {
 
 pub(crate) async fn list(visit: &Visit) -> Result<Answer, Failure> {
     let (reply, certificates) = tokio::try_join!(
-        visit.ask(rpc::ListConnectors, &v1::ListRequest { with_usage: true }),
+        visit.ask(rpc::ListConnectors, &v1::ListRequest { with_usage: true, ..Default::default() }),
         visit.ask(rpc::ListCertificates, &v1::ListRequest::default()),
     )?;
     let has_implicit_tls = |binding: &String| {

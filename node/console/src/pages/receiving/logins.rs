@@ -13,7 +13,7 @@ use crate::ui::parts::{begin, changes, usage_gaps};
 use crate::visit::{Answer, Page, Visit};
 
 pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
-    let reply = visit.ask(rpc::ListCredentials, &v1::ListRequest { with_usage: true }).await?;
+    let reply = visit.ask(rpc::ListCredentials, &v1::ListRequest { with_usage: true, ..Default::default() }).await?;
     let list = List {
         file: "logins.csv",
         title: "Logins of devices",
