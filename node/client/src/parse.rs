@@ -87,7 +87,7 @@ fn past_of(text: &str, now: Timestamp) -> Result<Timestamp, String> {
         return day.and_then(|day| day.start_of_day()).map(|day| day.timestamp()).map_err(|error| error.to_string());
     }
     // A month stands for its first day.
-    match expiry(text).or_else(|_| expiry(&format!("{text}-01"))) {
+    match date_or_duration(text).or_else(|_| date_or_duration(&format!("{text}-01"))) {
         Ok(Expiry::At(at)) => Ok(at),
         Ok(Expiry::After(ago)) => now.checked_sub(ago).map_err(|_| "this is too long ago".to_owned()),
         Ok(Expiry::Never) | Err(_) => Err("write how long ago, such as 2h, or a date such as 2026-12-21".to_owned()),
@@ -101,6 +101,10 @@ pub fn expiry(text: &str) -> Result<Expiry, String> {
     if is_endless(text) || text.starts_with("9999-") {
         return Ok(Expiry::Never);
     }
+    date_or_duration(text)
+}
+
+fn date_or_duration(text: &str) -> Result<Expiry, String> {
     // Only the hyphens of a date distinguish it from a number.
     if text.contains('-') {
         let in_zone = |at: DateTime| time_zone::get().to_timestamp(at);
