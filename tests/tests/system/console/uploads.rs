@@ -213,7 +213,8 @@ fn bad_certificates_are_refused(site: &Site) {
     site.file("endless.pfx", pfx);
     site.openssl("pkey -in one.key -aes128 -passout pass:secret -out closed.key");
     for (names, password, words) in [
-        ("one.pem closed.key", "", "password. openssl pkey"),
+        ("one.pem closed.key", "", "type its password"),
+        ("one.pem closed.key", "wrong", "password is wrong"),
         ("one.pfx", "", "has a password"),
         ("one.pfx", "wrong", "password is wrong"),
         ("cut.pfx", "Größe12", "cannot be used"),
@@ -224,6 +225,7 @@ fn bad_certificates_are_refused(site: &Site) {
     ] {
         site.review_certificate(names, password).has(400, &[words]);
     }
+    site.review_certificate("one.pem closed.key", "secret").has(200, &["It is for smtp.corp.example"]);
 }
 
 fn devices_get_the_imported_certificate(site: &Site) {
