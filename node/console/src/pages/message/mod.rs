@@ -70,7 +70,9 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Html), Fa
     let to_review = [of_id[0], ("step", "review")];
     let with_verb = |verb| [("verb", verb), ("id", message.id.as_str())];
     let [hold, release, bounce, delete] = ["hold", "release", "bounce", "delete"].map(with_verb);
-    let mut possible = match (queued.found, queued.held_by.is_empty()) {
+    // The queue may have answered just before the message failed.
+    let is_queued = queued.found && (message.status().is_waiting() || !message.kept);
+    let mut possible = match (is_queued, queued.held_by.is_empty()) {
         (true, true) => {
             vec![begin("Retry now", "/change/retry-message", &of_id), begin("Hold", "/change/queue", &hold)]
         }
@@ -81,7 +83,7 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Html), Fa
         ],
         (false, _) => Vec::new(),
     };
-    if queued.found {
+    if is_queued {
         // RFC 5321 §6.1: no report is sent to the null reverse-path.
         if !matches!(message.sender.as_str(), "" | "<>") {
             possible.push(begin("Return to the sender", "/change/queue", &bounce));
