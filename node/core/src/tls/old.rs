@@ -115,7 +115,7 @@ impl OldTlsServer {
     /// Runs the handshake. After a fault of the client it ends like the `shutdown` of [`OldTlsStream`].
     ///
     /// # Errors
-    /// Why it failed, for [`describe`].
+    /// Why it failed, for `describe`.
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(self, stream: S) -> io::Result<OldTlsStream<S>> {
         s2n_tls_tokio::TlsAcceptor::new(self.0).accept(stream).await.map_err(io::Error::other)
     }
