@@ -72,7 +72,8 @@ const STEPS = {
     await person.press("link", /^Cluster/);
     await person.press("link", "Drain n2");
     await person.press("button", "Drain n2");
-    await person.page.goto("/nodes?node=n2");
+    // On this page the verdict and the table are one region.
+    await person.page.goto("/nodes");
     await person.waitsFor("n2 can be switched off.");
     await person.page.locator("[data-live] td").first().click();
     assert.ok(await person.page.evaluate(() => globalThis.document.activeElement.closest("[data-live]") !== null));
