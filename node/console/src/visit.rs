@@ -267,8 +267,10 @@ impl Visit {
 
     pub(crate) async fn login(&self, user: &str) -> Result<v1::Credential, Failure> {
         let request = v1::ListRequest { user: user.to_owned(), with_usage: false };
-        let found = self.ask(rpc::ListCredentials, &request).await?.credentials.pop();
-        found.filter(|_| !user.is_empty()).ok_or_else(|| Failure::not_found("login", user))
+        let listed = self.ask(rpc::ListCredentials, &request).await?.credentials;
+        // Without a name, the service lists all logins.
+        let found = listed.into_iter().find(|login| login.user.eq_ignore_ascii_case(user));
+        found.ok_or_else(|| Failure::not_found("login", user))
     }
 
     pub(crate) async fn route(&self, name: &str) -> Result<v1::Route, Failure> {

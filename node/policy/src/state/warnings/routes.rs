@@ -174,10 +174,12 @@ mod tests {
             &[accept("a.example", true), accept("b.a.example", false), accept("c.example", false)],
             2,
         );
-        let (mut number, mut warned) = (1_usize, 0);
+        let mut number = 1_usize;
+        let mut warned = 0;
         for revision in 10..400 {
             number = number * 75 % 65_537;
-            let (name, host) = (format!("r{}", number % 3), number.is_multiple_of(2).then_some("hub.example"));
+            let name = format!("r{}", number % 3);
+            let host = if number.is_multiple_of(2) { Some("hub.example") } else { None };
             let Change::PutRoute { route, .. } = route(&name, SPACES[number / 6 % 5], host) else { panic!() };
             let before = state.clone();
             let near = warn_of_changed_route(&before, &Arc::new((*route).clone()));
