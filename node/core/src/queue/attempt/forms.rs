@@ -1,7 +1,8 @@
 //! Caches what is found by reading a whole message, so that a message is surveyed and hashed once for each form in which
-//! it leaves, and not once for each destination. The content itself is not cached.
+//! it leaves, and not once for each destination.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -79,6 +80,12 @@ struct Entry<K, V> {
 impl<K, V> Default for OnceCache<K, V> {
     fn default() -> Self {
         Self(Mutex::default())
+    }
+}
+
+impl<K, V> fmt::Debug for OnceCache<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OnceCache").finish_non_exhaustive()
     }
 }
 

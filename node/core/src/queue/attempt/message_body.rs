@@ -6,12 +6,14 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{SHA256, digest};
 use memchr::memmem;
 use posthouse_outbound::BodySource;
+use posthouse_runtime::turns::copy_cost;
 use posthouse_smtp::mail::ReversePath;
 use posthouse_smtp::mail::convert::{ConvertError, Converter, HEADER_BYTES_MAX, Plan, Transport};
 use posthouse_storage::spool::{BodyReader, MessageId, MessageRecord, SpoolError};
 
 use super::fence::FinalStep;
 use super::forms::Form;
+use super::shared_content::SharedContent;
 use super::workload::AttemptWork;
 
 /// Bytes that are converted in one step. They can become three times as many, and wait in memory for the next hop.
@@ -28,6 +30,10 @@ pub(in crate::queue) struct MessageBody {
     converter: Option<Box<Converter>>,
     /// The rest of a chunk.
     unconverted: VecDeque<Vec<u8>>,
+    /// Takes the place of reader, header and converter.
+    shared: Option<Arc<SharedContent>>,
+    /// Pieces of `shared` that were read.
+    shared_read: usize,
     pub(in crate::queue) header: HeaderChange,
     /// The stored record and the new sender, if the message follows the rewrites of today.
     pub(super) new_sender: Option<(Arc<MessageRecord>, ReversePath)>,
@@ -97,6 +103,8 @@ impl MessageBody {
             plan: None,
             converter: None,
             unconverted: VecDeque::new(),
+            shared: None,
+            shared_read: 0,
             header,
             new_sender: None,
             final_step: None,
@@ -108,6 +116,28 @@ impl MessageBody {
     pub(super) fn convert(&mut self, plan: Option<Arc<Plan>>) {
         self.converter = plan.clone().map(|plan| Box::new(Converter::new(plan)));
         self.plan = plan;
+        self.shared = None;
+    }
+
+    /// Lets the attempts of a large mailing read one content in memory, if there is room. Call it when header and
+    /// conversion are set.
+    ///
+    /// # Errors
+    /// When the message cannot be read or converted.
+    pub(super) async fn share(&mut self, record: &MessageRecord) -> Result<(), BodyError> {
+        let Some((siblings, room)) = self.work.sharing() else { return Ok(()) };
+        let mut source = self.again();
+        let read = async {
+            let mut content = room.begin(record.length);
+            while let Some(begun) = content {
+                let Some(piece) = source.read().await? else { return Ok(Some(Arc::new(begun))) };
+                content = begun.with(&piece);
+            }
+            Ok::<_, BodyError>(None)
+        };
+        let form = self.form(record.id, self.plan().map(Plan::transport));
+        self.shared = siblings.contents.find_or_make(form, Box::pin(read)).await?;
+        Ok(())
     }
 
     pub(super) fn plan(&self) -> Option<&Plan> {
@@ -132,6 +162,7 @@ impl MessageBody {
     pub(super) fn again(&self) -> Self {
         let mut again = Self { header: self.header.clone(), ..Self::new(self.reader.share(), self.work.clone()) };
         again.convert(self.plan.clone());
+        again.shared = self.shared.clone();
         again
     }
 
@@ -142,7 +173,7 @@ impl MessageBody {
 
     /// Whether any bytes were read. The reader cannot start again after that.
     pub(super) fn has_begun(&self) -> bool {
-        self.reader.has_begun()
+        self.reader.has_begun() || self.shared_read > 0
     }
 
     /// The stored header without the empty line that ends it.
@@ -184,11 +215,20 @@ impl MessageBody {
 
     async fn read(&mut self) -> Result<Option<Vec<u8>>, BodyError> {
         let piece = match self.converter.take() {
-            // In a box, because plain messages do not need it.
+            // In a box, because plain messages need neither.
+            _ if self.shared.is_some() => Box::pin(self.read_shared()).await,
             Some(converter) => Some(Box::pin(self.read_converted(converter)).await?),
             None => self.read_stored().await?,
         };
         Ok(piece.map(|piece| self.header.sign(piece)))
+    }
+
+    /// Waits for the turn to dot-stuff and encrypt the next piece.
+    async fn read_shared(&mut self) -> Option<Vec<u8>> {
+        let piece = self.shared.as_ref()?.piece(self.shared_read)?;
+        self.shared_read += 1;
+        self.work.wait(copy_cost(piece.len())).await;
+        Some(piece.to_vec())
     }
 
     async fn read_stored(&mut self) -> Result<Option<Vec<u8>>, SpoolError> {

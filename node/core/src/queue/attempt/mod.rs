@@ -13,6 +13,7 @@ mod other_family;
 mod other_nodes;
 mod other_ways;
 mod outgoing;
+mod shared_content;
 pub(super) mod siblings;
 mod transaction;
 pub(super) mod worker;

@@ -62,7 +62,7 @@ pub(super) async fn prepare(
 ) -> Result<(), Reply> {
     body.header = HeaderChange::default();
     body.convert(None);
-    if is_sent_unchanged(shared, Some(route), record, body, offers) {
+    if is_sent_unchanged(shared, Some(route), record, body, offers) && body.work.sharing().is_none() {
         return Ok(());
     }
     // In a box, because it is large and plain messages do not need it.
@@ -116,6 +116,7 @@ async fn change(
     let was_binary = record.body == BodyType::BinaryMime;
     (transaction.binary, transaction.eight_bit) = (binary, transaction.eight_bit || was_binary);
     body.convert(plan);
+    body.share(record).await?;
 
     // Binary content has no lines, which signatures need.
     if binary && was_binary {

@@ -7,11 +7,16 @@ use std::sync::{Arc, Weak};
 use posthouse_runtime::turns::Turns;
 use posthouse_storage::spool::MessageId;
 
+use super::forms::{Form, OnceCache};
+use super::shared_content::SharedContent;
+
 /// Lives as long as any of these attempts.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Siblings {
     /// Taken before the node's turns, so that another message waits for a few steps of a mailing and not for hundreds.
     pub(super) turns: Turns,
+    /// `None` for a form that found no room.
+    pub(super) contents: OnceCache<Form, Option<Arc<SharedContent>>>,
     is_given_up: AtomicBool,
 }
 

@@ -8,6 +8,7 @@ use posthouse_storage::spool::{BodyReader, MessageRecord, Spool, SpoolError, Sto
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::forms::Forms;
+use super::shared_content::ContentRoom;
 use super::siblings::Siblings;
 use crate::queue::index::Job;
 
@@ -28,6 +29,7 @@ pub(in crate::queue) struct Workload {
     handshakes: Turns,
     reports: Turns,
     rewrites: Semaphore,
+    content_room: ContentRoom,
 }
 
 /// Small and large messages each have a lane, so that neither waits for the other.
@@ -42,7 +44,14 @@ impl Workload {
         let reads = READS_MAX.min(READS_PER_PROCESSOR * processors());
         let lane = || Arc::new(Lane { turns: Turns::default(), reads: Semaphore::new(reads), forms: Forms::default() });
         let rewrites = Semaphore::new(REWRITTEN_RECIPIENTS_MAX as usize);
-        Self { small: lane(), large: lane(), handshakes: Turns::default(), reports: Turns::default(), rewrites }
+        Self {
+            small: lane(),
+            large: lane(),
+            handshakes: Turns::default(),
+            reports: Turns::default(),
+            rewrites,
+            content_room: ContentRoom::of_process(),
+        }
     }
 
     /// [`Spool::open_message`], which decodes all recipients.
@@ -87,7 +96,8 @@ impl Workload {
     pub(super) fn of(&self, job: &Job, record: &MessageRecord) -> AttemptWork {
         let is_large = record.length > SMALL_BYTES_MAX;
         let lane = Arc::clone(if is_large { &self.large } else { &self.small });
-        AttemptWork { lane, siblings: job.siblings.clone(), is_large }
+        let content_room = (is_large && is_mailing(record)).then(|| self.content_room.clone());
+        AttemptWork { lane, siblings: job.siblings.clone(), is_large, content_room }
     }
 }
 
@@ -97,11 +107,18 @@ pub(super) struct AttemptWork {
     lane: Arc<Lane>,
     siblings: Option<Arc<Siblings>>,
     is_large: bool,
+    /// Only for a large mailing.
+    content_room: Option<ContentRoom>,
 }
 
 impl AttemptWork {
     pub(super) fn forms(&self) -> &Forms {
         &self.lane.forms
+    }
+
+    /// The attempts with which this attempt shares the content of its message, and the room for that.
+    pub(super) fn sharing(&self) -> Option<(&Siblings, &ContentRoom)> {
+        self.siblings.as_deref().zip(self.content_room.as_ref())
     }
 
     /// See [`Turns::wait`].

@@ -118,6 +118,37 @@ async fn each_form_of_a_message_is_signed_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_mailing_arrives_as_a_message_for_one_recipient_does() {
+    let dir = tempfile::tempdir().unwrap();
+    let scope = Scope::new();
+    let forms = [(WITH_8BITMIME, None), (WITHOUT_8BITMIME, None), (WITHOUT_8BITMIME, Some("one@corp.example"))];
+    let (mut hops, mut routes, mut to) = (Vec::new(), Vec::new(), Vec::new());
+    for (number, (ehlo, author)) in forms.repeat(2).into_iter().enumerate() {
+        let hop = FakeNextHop::start(&scope, FakeReplies { ehlo, ..FakeReplies::default() }).await;
+        let rewrite_from = author.map(|author| author.parse().unwrap());
+        routes.push(SendConnector { rewrite_from, ..only_for(&format!("d{number}.example"), &hop) });
+        to.extend(["x", "y", "z"].map(|name| format!("{name}@d{number}.example")));
+        hops.push(hop);
+    }
+    let to: Vec<&str> = to.iter().map(String::as_str).collect();
+    let test = TestQueue::start(dir.path(), routes, outbound(None)).await;
+    for (round, line) in [".Greetings\r\n", ".Gr\u{fc}\u{df}e\r\n"].into_iter().enumerate() {
+        let lines: String = (0..20_000).map(|number| format!("{line}{number}\r\n")).collect();
+        let message = format!("From: scan@printers.local\r\n\r\n{lines}");
+        test.put("scan@corp.example", &to, message.as_bytes()).await;
+        test.emptied().await;
+        for (hop, recipients) in hops.iter().zip(to.chunks(3)) {
+            test.put("scan@corp.example", &recipients[..1], message.as_bytes()).await;
+            test.emptied().await;
+            let [mailing, single] = &hop.taken()[2 * round..] else { panic!("{recipients:?}") };
+            assert!(mailing.data == single.data, "{line:?} for {recipients:?}");
+        }
+    }
+    test.stop().await;
+    scope.end();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn messages_of_strangers_are_not_signed() {
     let dir = tempfile::tempdir().unwrap();
     let scope = Scope::new();
