@@ -1,8 +1,8 @@
 //! Compares Posthouse, with one copy and with two, with Postfix and with a bare log-and-forward loop, on the same disk and
 //! in alternating runs: `cargo build --release && cargo bench -p posthouse-benches --bench relay`, as root, with Debian's
-//! postfix, haproxy and opendkim. [`OPTIONS`] follow `--`. `generator` is the share of all processors that the devices and
-//! the next hop used, `foreign` the number of processors used by other processes. After a failure the relays are restarted
-//! for the remaining measurements.
+//! postfix, haproxy and opendkim. [`OPTIONS`] follow `--`. `writes` is how often each byte reached a disk, `generator` the
+//! share of all processors that the devices and the next hop used, `foreign` the number of processors used by other
+//! processes. After a failure the relays are restarted for the remaining measurements.
 
 use std::io::{Error, Result};
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use posthouse_benches::relay::{
 use posthouse_tests::binary;
 
 const OPTIONS: &str = "
-  --only SETTING     such as 10240/20 (octets/connections), site/20, site-dkim/20 or mailing; repeat it for several.
+  --only SETTING     such as 10240/20 (octets/connections), site/20, site-dkim/20 or mailing/; repeat it for several.
                      sync/10240/20, next-hop/, nodes/ and proxy/ add a delay; a name with a last / selects a group
   --without NAME     leaves out the relays whose names begin so: single, copied, postfix, loop
   --beside FILE      also measures another build of posthouse; two separate runs cannot show the effect of a change
@@ -82,7 +82,9 @@ fn settings() -> Vec<Setting> {
     add("site/20", single(true), Stage::Site, Delay::None);
     add("site-ecdsa/20", single(true), Stage::EcdsaSite, Delay::None);
     add("site-dkim/20", single(true), Stage::SigningSite, Delay::None);
-    add("mailing", Load { domains: MAILING_DOMAINS, ..plain(5_000_000, 1) }, Stage::Mailing, Delay::None);
+    let mailing = |has_long_lines| Load { domains: MAILING_DOMAINS, has_long_lines, ..plain(5_000_000, 1) };
+    add("mailing/unchanged", mailing(false), Stage::Mailing, Delay::None);
+    add("mailing/converted", mailing(true), Stage::Mailing, Delay::None);
 
     for (name, delay) in DELAYS {
         for (size, connections) in [(10_240, 20), (10_240, 1), (5_000_000, 20), (5_000_000, 1)] {
@@ -100,6 +102,7 @@ async fn run(relay: &Relay, sink: &Sink, load: &Load) -> Result<Run> {
     let load = &Load { per_connection, ..load.clone() };
     let arrivals = sink.expect(load.messages * load.domains);
     let used = || [relay.cpu(), process::cpu_alone(std::process::id()), process::cpu_of_all()];
+    let written_before = relay.written();
     let (began, before) = (Instant::now(), used());
     let heard = match tokio::time::timeout(ACCEPTANCE, send(load, relay.smtp)).await {
         Ok(heard) => heard.map_err(|error| Error::other(format!("{}: {error}", relay.name)))?,
@@ -121,6 +124,7 @@ async fn run(relay: &Relay, sink: &Sink, load: &Load) -> Result<Run> {
         p50_ms: heard.percentile(0.5).as_secs_f64() * 1e3,
         p99_ms: heard.percentile(0.99).as_secs_f64() * 1e3,
         cpu_ms: cpu * 1e3 / heard.accepted as f64,
+        writes: relay.written().saturating_sub(written_before) as f64 / (load.messages * load.size) as f64,
         lost: heard.accepted.saturating_sub(arrivals.distinct()),
         doubled: arrivals.doubled(),
         generator: generator / seconds / std::thread::available_parallelism()?.get() as f64,
@@ -152,13 +156,14 @@ async fn messages_for(relay: &Relay, sink: &Sink, load: &Load) -> Result<usize> 
 
 fn show(name: &str, run: &Run) {
     println!(
-        "  {name:<12} {:>7.0} accepted/s {:>7.0} delivered/s  p50 {:>7.2} ms  p99 {:>7.2} ms  cpu {:>7.3} ms  lost {}  twice {}  \
-         generator {:.0} %  foreign {:.2}",
+        "  {name:<12} {:>7.0} accepted/s {:>7.0} delivered/s  p50 {:>7.2} ms  p99 {:>7.2} ms  cpu {:>7.3} ms  writes {:.2}  \
+         lost {}  twice {}  generator {:.0} %  foreign {:.2}",
         run.accepted,
         run.delivered,
         run.p50_ms,
         run.p99_ms,
         run.cpu_ms,
+        run.writes,
         run.lost,
         run.doubled,
         run.generator * 100.0,

@@ -30,16 +30,26 @@ pub struct Load {
     pub starttls: bool,
     /// Messages per second over all connections; `None` for as many as are accepted.
     pub rate: Option<f64>,
-    /// Recipients of each message, each in another domain. With more than one, the message is 8-bit HTML whose lines are
-    /// too long for SMTP, as applications send it.
+    /// Recipients of each message, each in another domain.
     pub domains: usize,
+    /// Whether the message is 8-bit HTML whose lines are too long for SMTP, as applications send it.
+    pub has_long_lines: bool,
 }
 
 impl Load {
     /// Messages for one recipient, without TLS and as fast as they are accepted.
     #[must_use]
     pub fn plain(size: usize, connections: usize, messages: usize) -> Self {
-        Self { connections, messages, per_connection: 100, size, starttls: false, rate: None, domains: 1 }
+        Self {
+            connections,
+            messages,
+            per_connection: 100,
+            size,
+            starttls: false,
+            rate: None,
+            domains: 1,
+            has_long_lines: false,
+        }
     }
 
     /// The commands from `MAIL` to `DATA`.
@@ -53,9 +63,9 @@ impl Load {
 
     /// What follows the number in the header.
     fn content(&self) -> String {
-        let (fields, line) = match self.domains {
-            1 => ("", "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcd".to_owned()),
-            _ => (
+        let (fields, line) = match self.has_long_lines {
+            false => ("", "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcd".to_owned()),
+            true => (
                 "MIME-Version: 1.0\r\nContent-Type: text/html; charset=utf-8\r\nContent-Transfer-Encoding: 8bit\r\n",
                 "<tr><td>Schl\u{fc}ssel 4711</td><td>1,234.89</td></tr>".repeat(40),
             ),

@@ -52,6 +52,8 @@ pub struct Run {
     pub p99_ms: f64,
     /// Processor time of the relay's processes per message, in milliseconds.
     pub cpu_ms: f64,
+    /// How many times the relay's processes together wrote each byte to the disk.
+    pub writes: f64,
     /// Messages with a `250` that did not arrive.
     pub lost: u64,
     /// Messages that arrived twice.
@@ -76,6 +78,7 @@ pub fn median(runs: &[Run]) -> Run {
         p50_ms: of(|run| run.p50_ms),
         p99_ms: of(|run| run.p99_ms),
         cpu_ms: of(|run| run.cpu_ms),
+        writes: of(|run| run.writes),
         lost: runs.iter().map(|run| run.lost).sum(),
         doubled: runs.iter().map(|run| run.doubled).sum(),
         generator: of(|run| run.generator),

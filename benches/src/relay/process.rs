@@ -30,6 +30,18 @@ pub fn cpu_of_all() -> Duration {
     Duration::from_secs(busy) / TICKS
 }
 
+/// Bytes that a process and its children have sent to the disk, without what they deleted before it was written.
+#[must_use]
+pub fn written(pid: u32) -> u64 {
+    let of_one = |pid: u32| {
+        let text = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
+        let field = |name| text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
+        field("write_bytes:").unwrap_or(0).saturating_sub(field("cancelled_write_bytes:").unwrap_or(0))
+    };
+    let children = pids().filter(|child| stat(*child).is_some_and(|(parent, _)| parent == pid));
+    children.chain([pid]).map(of_one).sum()
+}
+
 /// How often the living threads of a process have gone to sleep.
 #[must_use]
 pub fn wake_ups(pid: u32) -> u64 {

@@ -51,6 +51,12 @@ impl Relay {
     pub fn cpu(&self) -> Duration {
         self.pids.iter().map(|pid| process::cpu(*pid)).sum()
     }
+
+    /// Bytes that all its processes and their children have written to the disk.
+    #[must_use]
+    pub fn written(&self) -> u64 {
+        self.pids.iter().map(|pid| process::written(*pid)).sum()
+    }
 }
 
 struct Killed(Child);
