@@ -1,5 +1,7 @@
 //! Warnings and remedies as the API carries them: as fields, and as sentences.
 
+use std::collections::BTreeMap;
+
 use posthouse_policy::advice::{CommandLine, Remedy, Warning, WarningKind};
 use posthouse_proto::v1;
 
@@ -73,12 +75,10 @@ pub fn of_route_test(reply: &v1::TestRouteReply) -> Vec<v1::Warning> {
 
 /// A sentence without fields, which a client has added, is a remark.
 fn with_details(sentences: &[String], details: &[v1::Warning]) -> Vec<v1::Warning> {
-    let read = |words: &String| {
-        details
-            .iter()
-            .find(|detail| sentence(detail) == *words)
-            .cloned()
-            .unwrap_or_else(|| warning_out(&Warning::of_sentence(words)))
+    let by_sentence: BTreeMap<String, &v1::Warning> = details.iter().rev().map(|one| (sentence(one), one)).collect();
+    let read = |words: &String| match by_sentence.get(words) {
+        Some(&detail) => detail.clone(),
+        None => warning_out(&Warning::of_sentence(words)),
     };
     sentences.iter().map(read).collect()
 }

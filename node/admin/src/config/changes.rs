@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use posthouse_client::advice;
+use posthouse_policy::advice::Warning;
 use posthouse_policy::state::{Change, ChangePart, ClusterState, StateView, Task};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
@@ -68,8 +69,7 @@ pub(crate) async fn change(
         match written {
             Ok(write) => {
                 if request.dry_run && !write.warnings.is_empty() {
-                    let holding = lasting_warnings(&actor.view(context).state);
-                    about_state.extend(write.warnings.iter().filter(|warning| holding.contains(*warning)).cloned());
+                    about_state.extend(lasting_warnings_of(&write, &actor.view(context).state));
                 }
                 let (revision, changed, dry_run) = (write.revision, write.changed, write.dry_run);
                 let others = (1..count).map(|_| v1::WriteReply { revision, changed, dry_run, ..Default::default() });
@@ -95,9 +95,9 @@ pub(crate) async fn change(
         // A trial has no other point at which it waits.
         tokio::task::yield_now().await;
     }
-    let mut outdated_warnings = Vec::new();
+    let mut outdated_warnings = BTreeSet::new();
     if !about_state.is_empty() {
-        outdated_warnings.extend(about_state.difference(&lasting_warnings(&actor.view(context).state)).cloned());
+        outdated_warnings = &about_state - &lasting_warnings(&actor.view(context).state);
     }
     for write in results.iter_mut().filter_map(|result| result.write.as_mut()) {
         let warnings = advice::of_change(write).into_iter();
@@ -107,6 +107,7 @@ pub(crate) async fn change(
     if request.dry_run && request.names_devices {
         stopped = stopped_devices(context, before, actor.view(context).state.clone()).await;
     }
+    let outdated_warnings = outdated_warnings.into_iter().collect();
     Ok(v1::ChangeConfigurationReply { results, outdated_warnings, write: None, stopped })
 }
 
@@ -163,7 +164,7 @@ async fn try_all(
         match dispatch(context, trying, change.clone()).await {
             Ok(write) if write.warnings.is_empty() => {}
             Ok(write) => {
-                about_state.extend(lasting_warnings(&trying.view(context).state));
+                about_state.extend(lasting_warnings_of(&write, &trying.view(context).state));
                 warnings.extend(advice::of_change(&write));
             }
             Err(status) if was_refused => return Err(status),
@@ -178,7 +179,19 @@ async fn try_all(
 
 /// The warnings that describe a state, and not the change that led to it.
 fn lasting_warnings(state: &ClusterState) -> BTreeSet<String> {
-    let all = state.route_warnings().into_iter().chain(state.missing_certificates()).chain(state.unencrypted_logins());
+    with_other_lasting_warnings(state.route_warnings(), state)
+}
+
+/// The lasting warnings among those of one change. Of the domains only those that it names are judged.
+fn lasting_warnings_of(write: &v1::WriteReply, state: &ClusterState) -> Vec<String> {
+    let domains = write.warning_details.iter().filter_map(|warning| warning.object.strip_prefix("domain/"));
+    let about_routes = domains.filter_map(|domain| state.route_warning_of(domain)).collect();
+    let lasting = with_other_lasting_warnings(about_routes, state);
+    write.warnings.iter().filter(|warning| lasting.contains(*warning)).cloned().collect()
+}
+
+fn with_other_lasting_warnings(about_routes: Vec<Warning>, state: &ClusterState) -> BTreeSet<String> {
+    let all = about_routes.into_iter().chain(state.missing_certificates()).chain(state.unencrypted_logins());
     all.map(|warning| warning.to_string()).collect()
 }
 

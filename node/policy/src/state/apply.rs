@@ -31,7 +31,7 @@ use super::kinds::request_keys;
 use super::kinds::{self, alerts, changes_of_rows, directories};
 use super::refusals::{denied, exists, invalid, missing_from, not_found, revision_moved, uninitialised};
 use super::settings;
-use super::warnings::routes::{warn_of_changed_route, warn_of_lost_routes, warn_of_missing_route, warn_of_twin_route};
+use super::warnings::routes::{warn_of_changed_route, warn_of_missing_route, warn_of_twin_route};
 use super::{
     AUDIT_RECORDS_MAX, AcceptedDomain, Administrator, AuditEvent, AuditRecord, AuditVerb, CertificateName, Change,
     ClusterState, Command, HISTORY_OBJECTS_PER_CHANGE_MAX, NewCluster, ObjectKey, Objects, Outcome, Refusal, RelayGain,
@@ -181,10 +181,10 @@ impl Change {
             }
             Self::PutRoute { create, route } => put_route(state, command, revision, *create, route),
             Self::DeleteRoute { name } => {
-                let before = state.clone();
+                let warnings = warn_of_changed_route(state, name, None);
                 delete(&mut state.routes, command, name, "route", "PH-ROUTE-001", "route list")?;
                 let done = audited(AuditVerb::Deleted, ObjectKey::Route(name.clone()));
-                Ok(Done { warnings: warn_of_lost_routes(&before, state), ..done })
+                Ok(Done { warnings, ..done })
             }
             Self::CreateCredentials { credentials } => create_credentials(state, command, revision, credentials),
             Self::PutCredential { create, credential } => put_credential(state, command, revision, *create, credential),
@@ -517,7 +517,7 @@ fn put_route(
         return Ok(Done::default());
     }
     let stored = Arc::new(route.clone());
-    let mut warnings = warn_of_changed_route(state, &stored);
+    let mut warnings = warn_of_changed_route(state, name, Some(&stored));
     // While a copy of the state exists, storing a route copies all routes.
     let before = route.tls_certificate_name.is_some().then(|| state.clone());
     put(&mut state.routes, revision, name.clone(), stored);

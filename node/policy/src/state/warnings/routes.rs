@@ -17,6 +17,19 @@ fn routes_of(state: &ClusterState) -> RouteTable {
     RouteTable::build(state.routes.values().map(|route| Arc::clone(&route.value)))
 }
 
+fn exact(space: &AddressSpace) -> Option<&str> {
+    if let AddressSpace::Exact(domain) = space { Some(domain.as_str()) } else { None }
+}
+
+/// The routes that may cover one of the concerned domains. So thousands of changes do not each read all routes into a table.
+fn routes_near(
+    state: &ClusterState,
+    is_concerned: impl Fn(&str) -> bool + Copy,
+) -> impl Iterator<Item = &Arc<SendConnector>> + Clone {
+    let all = state.routes.values().map(|found| &found.value);
+    all.filter(move |route| route.address_spaces.iter().any(|space| exact(space).is_none_or(is_concerned)))
+}
+
 /// The problem with the route of an accepted domain, and the command that fixes it.
 fn route_problem(routes: &RouteTable, domain: &AcceptedDomain) -> Option<Warning> {
     let name = &domain.name;
@@ -36,7 +49,8 @@ fn route_problem(routes: &RouteTable, domain: &AcceptedDomain) -> Option<Warning
 
 /// Warns if `domain`, which is about to be accepted, has no route.
 pub(in crate::state) fn warn_of_missing_route(state: &ClusterState, domain: &AcceptedDomain) -> Option<Warning> {
-    route_problem(&routes_of(state), domain)
+    let near = routes_near(state, |name| name == domain.name);
+    route_problem(&RouteTable::build(near.cloned()), domain)
 }
 
 /// Warns of accepted domains that lost their route by this change, or got one that may loop.
@@ -45,21 +59,20 @@ pub(in crate::state) fn warn_of_lost_routes(before: &ClusterState, state: &Clust
     new_problems(before, [&routes_of(before), &routes_of(state)], domains)
 }
 
-/// The same for a `route` that is about to be stored. A route for single domains concerns only these, so that hundreds of
-/// such changes do not each read all routes into tables.
-pub(in crate::state) fn warn_of_changed_route(state: &ClusterState, route: &Arc<SendConnector>) -> Vec<Warning> {
-    fn exact(space: &AddressSpace) -> Option<&str> {
-        if let AddressSpace::Exact(domain) = space { Some(domain.as_str()) } else { None }
-    }
-    let present = state.routes.get(&route.name).map(|found| &found.value);
-    let spaces = present.into_iter().chain([route]).flat_map(|route| &route.address_spaces);
+/// The same before the route `name` becomes `route`, or is deleted. A route for single domains concerns only these.
+pub(in crate::state) fn warn_of_changed_route(
+    state: &ClusterState,
+    name: &str,
+    route: Option<&Arc<SendConnector>>,
+) -> Vec<Warning> {
+    let present = state.routes.get(name).map(|found| &found.value);
+    let spaces = present.into_iter().chain(route).flat_map(|route| &route.address_spaces);
     let only: Option<BTreeSet<&str>> = spaces.map(exact).collect();
     let is_concerned = |domain: &str| only.as_ref().is_none_or(|only| only.contains(domain));
 
-    let all = state.routes.values().map(|found| &found.value);
-    let near = all.filter(|other| other.address_spaces.iter().any(|space| exact(space).is_none_or(is_concerned)));
+    let near = routes_near(state, is_concerned);
     let old = RouteTable::build(near.clone().cloned());
-    let new = RouteTable::build(near.filter(|other| other.name != route.name).chain([route]).cloned());
+    let new = RouteTable::build(near.filter(|other| other.name != name).chain(route).cloned());
     let domains = state.domains.values().map(|found| &found.value).filter(|domain| is_concerned(&domain.name));
     new_problems(state, [&old, &new], domains)
 }
@@ -107,6 +120,12 @@ impl ClusterState {
     pub fn route_warnings(&self) -> Vec<Warning> {
         let routes = routes_of(self);
         self.domains.values().filter_map(|found| route_problem(&routes, &found.value)).collect()
+    }
+
+    /// The same for one accepted domain.
+    #[must_use]
+    pub fn route_warning_of(&self, domain: &str) -> Option<Warning> {
+        warn_of_missing_route(self, &self.domains.get(domain)?.value)
     }
 }
 
@@ -182,9 +201,16 @@ mod tests {
             let host = if number.is_multiple_of(2) { Some("hub.example") } else { None };
             let Change::PutRoute { route, .. } = route(&name, SPACES[number / 6 % 5], host) else { panic!() };
             let before = state.clone();
-            let near = warn_of_changed_route(&before, &Arc::new((*route).clone()));
-            warnings(&mut state, revision, Change::PutRoute { create: !before.routes.contains_key(&name), route });
+            let exists = before.routes.contains_key(&name);
+            let (new, change) = match exists && number.is_multiple_of(7) {
+                true => (None, Change::DeleteRoute { name: name.clone() }),
+                false => (Some(Arc::new((*route).clone())), Change::PutRoute { create: !exists, route }),
+            };
+            let near = warn_of_changed_route(&before, &name, new.as_ref());
+            warnings(&mut state, revision, change);
             assert_eq!(near, warn_of_lost_routes(&before, &state), "revision {revision}");
+            let single: Vec<Warning> = state.domains.keys().filter_map(|name| state.route_warning_of(name)).collect();
+            assert_eq!(single, state.route_warnings(), "revision {revision}");
             warned += near.len();
         }
         assert!(warned > 100, "{warned}");
