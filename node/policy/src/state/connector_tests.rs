@@ -703,6 +703,26 @@ fn lint_finds_what_should_not_stay() {
 }
 
 #[test]
+fn an_overlap_names_the_closest_range_of_another_connector() {
+    let mut state = begun();
+    let a = put("a", true, &["10.0.0.0/24", "10.0.0.0/26", "10.0.0.129", "10.0.1.0/28"]);
+    let b = put("b", true, &["10.0.0.0/28", "10.0.0.128/25", "10.0.1.16"]);
+    apply_all(&mut state, &[a, b], 2);
+    let words = |found: &lint::Overlap| format!("{} in {}", found.inner.1, found.outer.1);
+    let found: Vec<String> = lint::overlaps(&state).iter().map(words).collect();
+    let expected = [
+        "10.0.0.0/26 in 0.0.0.0/0",
+        "10.0.0.0/24 in 0.0.0.0/0",
+        "10.0.0.129 in 10.0.0.128/25",
+        "10.0.1.0/28 in 0.0.0.0/0",
+        "10.0.0.0/28 in 10.0.0.0/26",
+        "10.0.0.128/25 in 10.0.0.0/24",
+        "10.0.1.16 in 0.0.0.0/0",
+    ];
+    assert_eq!(found, expected);
+}
+
+#[test]
 fn an_overlap_has_the_binding_of_its_family() {
     let mut state = begun();
     apply_all(&mut state, &[put("a", true, &["10.0.0.0/24", "2001:db8::/64"])], 2);

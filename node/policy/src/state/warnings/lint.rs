@@ -1,7 +1,8 @@
 //! Checks for `allowlist lint`: ranges that are too wide, include the cluster's own addresses, have expired or are
 //! redundant. Also lists ranges nested in those of other connectors.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use crate::advice::command;
 use crate::connector::{Binding, ReceiveConnector, RemoteIpRange};
@@ -175,35 +176,45 @@ fn outer_first(entries: &Entries) -> impl Iterator<Item = &AllowlistEntry> {
 /// All ranges of one connector nested in a range of another on the same binding, each with the closest one around it.
 #[must_use]
 pub fn overlaps(state: &ClusterState) -> Vec<Overlap> {
-    let connectors: Vec<&ReceiveConnector> = state.connectors.values().map(|found| &*found.value).collect();
-    let mut found = Vec::new();
-    for inner in &connectors {
-        let mut seen: BTreeSet<(RemoteIpRange, &str)> = BTreeSet::new();
-        for binding in &inner.bindings {
-            let others: Vec<_> = connectors
-                .iter()
-                .filter(|other| other.name != inner.name && other.bindings.contains(binding))
-                .filter_map(|other| Some((*other, state.allowlist.get(&other.name)?)))
-                .collect();
+    let mut by_binding: BTreeMap<Binding, Vec<Listed<'_>>> = BTreeMap::new();
+    for connector in state.connectors.values().map(|found| &*found.value) {
+        for binding in &connector.bindings {
             // A client and the address that it connects to are of one family.
-            let ranges = state.ranges_of(&inner.name);
-            for entry in ranges.filter(|entry| entry.range.first().is_ipv4() == binding.addr.is_ipv4()) {
-                let around = others.iter().filter_map(|(other, list)| Some((*other, list.around(&entry.range)?)));
-                let Some((outer, outer_entry)) = around.min_by_key(|(_, entry)| entry.value.range.size()) else {
-                    continue;
-                };
-                if seen.insert((entry.range, outer.name.as_str())) {
-                    found.push(Overlap {
-                        inner: (inner.name.clone(), entry.range),
-                        outer: (outer.name.clone(), outer_entry.value.range),
-                        binding: *binding,
-                        effect: effect(inner, outer),
-                    });
-                }
-            }
+            let ranges = state.ranges_of(&connector.name).filter(|entry| entry.range.is_v4() == binding.addr.is_ipv4());
+            by_binding.entry(*binding).or_default().extend(ranges.map(|entry| (connector, entry.range)));
         }
     }
-    found
+    let mut found = BTreeMap::new();
+    for (binding, ranges) in by_binding {
+        for [(inner, inner_range), (outer, outer_range)] in nested(ranges) {
+            found.entry((&inner.name, inner_range, &outer.name)).or_insert_with(|| Overlap {
+                inner: (inner.name.clone(), inner_range),
+                outer: (outer.name.clone(), outer_range),
+                binding,
+                effect: effect(inner, outer),
+            });
+        }
+    }
+    found.into_values().collect()
+}
+
+type Listed<'a> = (&'a ReceiveConnector, RemoteIpRange);
+
+/// Pairs ranges with the closest range of another connector around them, in one pass through the addresses.
+fn nested(mut ranges: Vec<Listed<'_>>) -> Vec<[Listed<'_>; 2]> {
+    ranges.sort_by_key(|(_, range)| (range.first(), Reverse(range.last())));
+    let mut pairs = Vec::new();
+    let mut open: Vec<Listed<'_>> = Vec::new();
+    for equal in ranges.chunk_by(|one, next| one.1 == next.1) {
+        open.extend(equal);
+        for &(connector, range) in equal {
+            open.retain(|(_, other)| other.last() >= range.first());
+            let around = open.iter().filter(|(other, wide)| other.name != connector.name && range.is_within(wide));
+            let closest = around.min_by_key(|(_, wide)| wide.size());
+            pairs.extend(closest.map(|outer| [(connector, range), *outer]));
+        }
+    }
+    pairs
 }
 
 fn effect(inner: &ReceiveConnector, outer: &ReceiveConnector) -> String {
