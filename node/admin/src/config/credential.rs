@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use posthouse_client::password_advice;
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::connector::Domains;
@@ -16,6 +17,7 @@ use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
+use posthouse_runtime::turns::processors;
 use posthouse_smtp::mail::Domain;
 use tonic::Status;
 
@@ -29,6 +31,8 @@ use crate::write::{merged_write, write};
 /// How long the old password works during a rotation, unless the request says otherwise. A week leaves time to update
 /// every device, and no second command is needed.
 const KEEP_OLD_SECS: u64 = 7 * 24 * 3600;
+/// Each hash takes 19 MiB.
+const HASHED_AT_ONCE_MAX: usize = 4;
 
 /// What a request does with a credential's secrets.
 enum Secrets {
@@ -94,29 +98,41 @@ pub(crate) async fn create_all(
         return Err(invalid("PH-CRED-003", "these are too many credentials", cause, "split the list"));
     }
     let (mut credentials, mut generated_passwords, mut warnings) = (Vec::new(), Vec::new(), BTreeSet::new());
-    for one in request.credentials {
-        let user = one.credential.as_ref().map(|credential| credential.user.clone()).unwrap_or_default();
-        let is_given = one.password.is_some();
-        let made = async {
-            let one = v1::PutCredentialRequest { create: true, rotate: false, options: request.options.clone(), ..one };
-            let prepared = prepare(context, actor, &one).await?;
-            let mut credential = convert::merge_credential(Credential::new(prepared.user.clone()), &prepared.from)?;
-            directory::find_group(context, &actor.view(context).state, &mut credential, &one).await?;
-            change_secrets(&mut credential, &prepared.secrets, now_ms())?;
-            Ok((credential, prepared))
-        };
-        let (credential, prepared) = made.await.map_err(|refusal: Status| match carried(&refusal) {
-            Some(problem) => status(v1::Problem { message: format!("{user}: {}", problem.message), ..problem }),
-            None => refusal,
-        })?;
-        credentials.push(credential);
-        generated_passwords.push(prepared.generated);
-        let named = |warning: Warning| if is_given { Warning::remark(format!("{user}: {warning}")) } else { warning };
-        warnings.extend(prepared.warnings.into_iter().map(named));
+    // Hashing takes nearly all the time.
+    for together in request.credentials.chunks(processors().min(HASHED_AT_ONCE_MAX)) {
+        let made = join_all(together.iter().map(|one| make_new(context, actor, one, request.options.clone()))).await;
+        for (one, made) in together.iter().zip(made) {
+            let user = one.credential.as_ref().map_or("", |credential| &credential.user);
+            let (credential, prepared) = made.map_err(|refusal| match carried(&refusal) {
+                Some(problem) => status(v1::Problem { message: format!("{user}: {}", problem.message), ..problem }),
+                None => refusal,
+            })?;
+            credentials.push(credential);
+            generated_passwords.push(prepared.generated);
+            let is_given = one.password.is_some();
+            let named =
+                |warning: Warning| if is_given { Warning::remark(format!("{user}: {warning}")) } else { warning };
+            warnings.extend(prepared.warnings.into_iter().map(named));
+        }
     }
     let change = Change::CreateCredentials { credentials };
     let written = write(context, actor, request.options, change, warnings.into_iter().collect()).await?;
     Ok(v1::CreateCredentialsReply { write: Some(written), generated_passwords })
+}
+
+/// One credential of a list.
+async fn make_new(
+    context: &Arc<Context>,
+    actor: &Actor,
+    listed: &v1::PutCredentialRequest,
+    options: Option<v1::WriteOptions>,
+) -> Result<(Credential, Prepared), Status> {
+    let request = v1::PutCredentialRequest { create: true, rotate: false, options, ..listed.clone() };
+    let prepared = prepare(context, actor, &request).await?;
+    let mut credential = convert::merge_credential(Credential::new(prepared.user.clone()), &prepared.from)?;
+    directory::find_group(context, &actor.view(context).state, &mut credential, &request).await?;
+    change_secrets(&mut credential, &prepared.secrets, now_ms())?;
+    Ok((credential, prepared))
 }
 
 /// A request that was checked, with its password hashed.
