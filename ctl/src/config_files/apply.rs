@@ -213,6 +213,7 @@ pub(crate) async fn run(args: ApplyArgs, console: &Console) -> Result<u8, Failur
     let mut made = Made::default();
     if args.atomic {
         made.written = as_one_revision(&mut client, &plan, false).await?;
+        made.written.warnings = trial::news(&made.written);
         made.revisions.push(made.written.revision);
         let width = show::name_width(&plan);
         plan.objects.iter().try_for_each(|object| print_made(console, object, width))?;
