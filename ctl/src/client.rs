@@ -25,6 +25,7 @@ use tonic::{Request, Status};
 
 use crate::context::{Context, ContextStore};
 use crate::error::{Exit, Failure, code, deepest_cause, nearest};
+use crate::output::progress::with_progress;
 
 /// Every member's certificate carries this name.
 const MEMBER_DNS_NAME: &str = "node.posthouse.internal";
@@ -182,7 +183,7 @@ impl Client {
     /// # Errors
     /// The cluster's answer, or that no endpoint answered. Then the change may still be made.
     pub(crate) async fn write<Q: Payload, R: Payload>(&mut self, rpc: Rpc<Q, R>, request: &Q) -> Result<R, Failure> {
-        decode(self.write_encoded(rpc.call, &request.encode_to_vec()).await?)
+        decode(with_progress(self.write_encoded(rpc.call, &request.encode_to_vec())).await?)
     }
 
     async fn write_encoded(&mut self, call: AdminCall, request: &[u8]) -> Result<Bytes, Failure> {

@@ -3,6 +3,7 @@
 
 pub(crate) mod csv;
 pub(crate) mod file;
+pub(crate) mod progress;
 mod table;
 mod terminal;
 pub(crate) mod wrap;

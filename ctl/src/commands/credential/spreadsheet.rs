@@ -55,7 +55,7 @@ pub(super) async fn create(path: &Path, args: &CreateArgs, console: &Console) ->
     let request = CreateCredentialsRequest { credentials, options: Some(args.write.options(false)) };
     client.set_timeout(console.global.timeout.max(HASHING_TIME));
     if users.len() >= SLOW_FROM {
-        output::note(&format!("hashing the passwords of {} logins; that may take a minute", users.len()));
+        output::note(&format!("hashing the passwords of {} logins", users.len()));
     }
     let reply = client.write(rpc::CreateCredentials, &request).await?;
     let written = reply.write.unwrap_or_default();
