@@ -49,6 +49,9 @@ impl BinaryParts {
         if line == b"\r" {
             self.has_binary_encoding = false;
             self.has_binary_type = false;
+        } else if !matches!(line.first(), Some(b'c' | b'C')) {
+            // Nearly every line of a scan.
+            return;
         } else if let Some(encoding) = after(line, b"content-transfer-encoding:") {
             self.has_binary_encoding = after(encoding, b"binary").is_some();
         } else if let Some(media_type) = after(line, b"content-type:") {
