@@ -59,9 +59,6 @@ set_build_environment() {
         export CCACHE_DIR="${CCACHE_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/posthouse-ccache}" CCACHE_MAXSIZE=2G
         mkdir -p "$CCACHE_DIR"
     else
-        # aws-lc measures the processor's jitter for 40 ms in each new process; without that, its entropy comes from the
-        # kernel.
-        export AWS_LC_SYS_NO_JITTER_ENTROPY=1
         use_packaged_jemalloc
         share_libraries
     fi
