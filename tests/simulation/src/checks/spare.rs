@@ -68,8 +68,8 @@ impl Message {
     /// Without `id`, all its records on the machine are lost. The records on the machines in `leaving` are no places.
     fn can_spare(&self, host: usize, id: Option<u64>, leaving: &BTreeSet<usize>) -> bool {
         let is_met = |key: &(usize, u64)| key.0 == host && id.is_none_or(|id| id == key.1);
-        let mut met = self.records.iter().filter(|(key, record)| is_met(key) && self.needs(record)).peekable();
-        if !self.has_had_two() || met.peek().is_none() {
+        let met = || self.records.iter().filter(|(key, record)| is_met(key) && self.needs(record));
+        if !self.has_had_two() || met().next().is_none() {
             return true;
         }
         if self.has_lost_copy || self.records.keys().any(|key| key.0 != host && leaving.contains(&key.0)) {
@@ -80,7 +80,16 @@ impl Message {
         let has_other_place = |to: &&str| elsewhere().any(|(_, other)| other.is_place_for(to));
         // A lost disk takes a failure together with its new NDR. Damage would leave the failure without the NDR.
         let has_twin = |id: u64| elsewhere().any(|(key, other)| key.1 == id && self.needs(other));
-        self.awaited().iter().all(has_other_place) && id.is_none_or(has_twin)
+        let mut ndrs = met().filter(|(_, record)| record.is_report && !record.place_for.is_empty());
+        let can_spare_ndrs = ndrs.all(|(key, ndr)| has_twin(key.1) || self.is_on_way_to_shadow(host, ndr));
+        self.awaited().iter().all(has_other_place) && id.is_none_or(has_twin) && can_spare_ndrs
+    }
+
+    /// Whether the shadow of `host` has the message that `ndr` replaces. Only the shadow learns of an end together with the
+    /// NDR. Another machine may learn of the end alone, and then its older record waits for an administrator.
+    fn is_on_way_to_shadow(&self, host: usize, ndr: &Record) -> bool {
+        let Some(shadow) = epochs::shadow_known_to(host, ndr.tenure.0) else { return false };
+        ndr.is_queued && self.records.iter().any(|(key, copy)| key.0 == shadow && copy.copied_for.contains(&ndr.tenure))
     }
 
     /// Whether the message and its NDRs are whole on their owner and on that owner's shadow. A leftover is no copy.
