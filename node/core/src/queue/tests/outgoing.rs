@@ -122,7 +122,9 @@ async fn a_mailing_arrives_as_a_message_for_one_recipient_does() {
     let dir = tempfile::tempdir().unwrap();
     let scope = Scope::new();
     let forms = [(WITH_8BITMIME, None), (WITHOUT_8BITMIME, None), (WITHOUT_8BITMIME, Some("one@corp.example"))];
-    let (mut hops, mut routes, mut to) = (Vec::new(), Vec::new(), Vec::new());
+    let mut hops = Vec::new();
+    let mut routes = Vec::new();
+    let mut to = Vec::new();
     for (number, (ehlo, author)) in forms.repeat(2).into_iter().enumerate() {
         let hop = FakeNextHop::start(&scope, FakeReplies { ehlo, ..FakeReplies::default() }).await;
         let rewrite_from = author.map(|author| author.parse().unwrap());
