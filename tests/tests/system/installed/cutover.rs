@@ -12,7 +12,8 @@ use posthouse_tests::released::previous_program;
 use posthouse_tests::site::{Machine, OFFICE, Page, SOON, Site, SteadyLoad, join_line};
 use posthouse_tests::{Proc, claims, needs, until};
 
-use super::setup::{FIRST, INSTALL, configure};
+use super::released::{install_previous, upgrade};
+use super::setup::INSTALL;
 
 const OLD_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 20, 0, 40);
 const LEAVE: &str = "sudo ip address del 10.20.0.40/24 dev ens192";
@@ -221,32 +222,6 @@ fn a_single_machine_leaves_multicast_after_the_upgrade() {
     n1.until(is_unicast);
     site.relays("unicast");
     demand_no_failure(&site, load);
-}
-
-/// Machines n1 and so on, whose program is that of the previous release. `flags` are for the first machine.
-fn install_previous(site: &mut Site, count: u8, flags: &str) {
-    let mut token = String::new();
-    for number in 1..=count {
-        let machine = site.add_machine(&format!("n{number}"), &format!("10.20.0.1{number}"));
-        machine.bring(&previous_program());
-        machine.run(&format!("{INSTALL}; sudo cp posthouse /usr/bin/posthouse"));
-        if number == 1 {
-            let printed = machine.run(&format!("{FIRST} {flags}"));
-            printed.split_whitespace().find(|word| word.starts_with("PHJ1-")).unwrap().clone_into(&mut token);
-        } else {
-            machine.run(&format!("sudo posthouse setup --join {token}"));
-        }
-    }
-    configure(site.machine("n1"));
-}
-
-fn upgrade(site: &Site) {
-    for name in ["n3", "n2", "n1"] {
-        site.machine(name).run(
-            "sudo apt reinstall ./posthouse_*.deb; sudo systemctl restart posthouse-node
-             sudo posthousectl node ok-to-stop --node-only --wait 5m",
-        );
-    }
 }
 
 /// Returns each change of the holders.
