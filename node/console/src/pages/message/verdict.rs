@@ -118,7 +118,7 @@ pub(super) fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone
             let yet = if delivered == 0 { " yet" } else { "" };
             (tone, format!("{some}{yet}. There is no need to send it again."), cause)
         }
-        "deleted" if delivered >= message.recipients.len() => {
+        "delivered" | "deleted" if delivered >= message.recipients.len() => {
             (Tone::Warning, format!("{some}. An administrator deleted it too late."), losses)
         }
         "deleted" => (tone, format!("{some}. An administrator deleted it."), losses),

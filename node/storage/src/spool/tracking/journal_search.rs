@@ -216,6 +216,7 @@ fn join(id: MessageId, parts: &Parts) -> Option<TrackingRecord> {
     let last = states.max_by_key(|(status, _)| !matches!(status, TrackingStatus::Queued | TrackingStatus::Deferred));
     let mut record = head.join(id, steps);
     (record.status, record.is_kept) = last.unwrap_or((record.status, false));
+    record.correct_late_deletion();
     if parts.len() > 1 {
         record.events.sort_by_key(|event| (event.event != TrackingEventKind::Accepted, event.at_ms));
     }

@@ -26,6 +26,7 @@ pub(super) mod terms;
 mod tests;
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -99,6 +100,19 @@ impl TrackingRecord {
     #[must_use]
     pub fn was_withdrawn(&self) -> bool {
         self.events.iter().any(|event| EventDetail::of(event) == Some(EventDetail::Withdrawn))
+    }
+
+    /// Calls the message delivered if a deletion came too late for all recipients. The stored status cannot know that,
+    /// because a deletion does not wait for the attempt that is under way.
+    pub(super) fn correct_late_deletion(&mut self) {
+        let of_kind = |kind| self.events.iter().filter(move |event| event.event == kind);
+        if of_kind(TrackingEventKind::Deleted).next().is_none() {
+            return;
+        }
+        let reached: BTreeSet<&String> = of_kind(TrackingEventKind::Delivered).map(|event| &event.recipient).collect();
+        if self.recipients.iter().all(|recipient| reached.contains(recipient)) {
+            self.status = TrackingStatus::Delivered;
+        }
     }
 }
 
@@ -396,7 +410,7 @@ impl<'a> TrackingHead<'a> {
             status = step.status.unwrap_or(status);
             events.extend(step.events);
         }
-        TrackingRecord {
+        let mut record = TrackingRecord {
             id,
             message_id: self.message_id.into_owned(),
             client_ip: self.client_ip,
@@ -415,6 +429,8 @@ impl<'a> TrackingHead<'a> {
             size: self.size,
             received_at_ms: self.received_at_ms,
             events,
-        }
+        };
+        record.correct_late_deletion();
+        record
     }
 }

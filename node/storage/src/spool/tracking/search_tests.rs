@@ -8,8 +8,8 @@ use posthouse_runtime::search_words::SearchWords;
 use posthouse_smtp::mail::{AddressFilter, Domain};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::TrackingHead;
 use super::blocks::{items, unpack};
+use super::{TrackingHead, TrackingStep};
 use crate::journal::tests::{head, open};
 use crate::journal::{GapCause, Head, JournalStore, Kind, Replica};
 use crate::spool::db::record::BodyHasher;
@@ -239,6 +239,25 @@ fn the_index_spares_the_times_without_a_match() {
     // A filter also has the terms of the entry before which it ends.
     assert_eq!(times(&for_recipient("user7@x.example")), 2);
     assert_eq!(times(&TrackingFilter { subject: Some("invoice 17".to_owned()), ..TrackingFilter::default() }), 0);
+}
+
+#[test]
+fn the_journals_call_a_message_delivered_that_was_deleted_too_late() {
+    let (store, _dir) = open();
+    let mut own = head(1, "n1");
+    track_hours(&store, &mut own, 0..1);
+    let id = MessageId::first_at(NOW);
+    let steps =
+        [(1, Some(TrackingStatus::Deleted), TrackingEventKind::Deleted), (2, None, TrackingEventKind::Delivered)];
+    let mut blocks = TrackingBlocks::default();
+    for (step, status, event) in steps {
+        let events = vec![TrackingEvent { event, recipient: "user0@x.example".to_owned(), ..TrackingEvent::default() }];
+        let json = serde_json::to_vec(&TrackingStep { status, events, ..TrackingStep::default() }).unwrap();
+        blocks.add(TrackingItem { id, step, json: &json });
+    }
+    store.append(&mut own, &blocks.into_entries().collect::<Vec<_>>()).unwrap();
+    let delivered = TrackingFilter { status: Some(TrackingStatus::Delivered), ..TrackingFilter::default() };
+    assert_eq!(search(&store, &delivered), [id]);
 }
 
 #[test]

@@ -17,6 +17,26 @@ fn ip(text: &str) -> IpAddr {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_message_is_delivered_if_its_deletion_came_too_late_for_all() {
+    let dir = tempfile::tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    let recipients = ["a@x.example", "b@y.example"];
+    for (reached, status) in [(1, TrackingStatus::Deleted), (2, TrackingStatus::Delivered)] {
+        let id = store_message(&spool, b"message", &recipients).await;
+        assert!(spool.delete(id, NOW, "admin alice").await.unwrap());
+        let events = recipients[..reached].iter().map(|recipient| TrackingEvent {
+            event: TrackingEventKind::Delivered,
+            recipient: (*recipient).to_owned(),
+            ..TrackingEvent::default()
+        });
+        spool.update(MessageUpdate { events: events.collect(), ..MessageUpdate::new(id, NOW) }).await.unwrap();
+        let filter = TrackingFilter { status: Some(status), ..TrackingFilter::default() };
+        let found = spool.tracking().search(filter).await.unwrap();
+        assert_eq!(found.iter().map(|record| record.id).collect::<Vec<_>>(), [id]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn tracking_is_searchable_by_every_field() {
     let dir = tempfile::tempdir().unwrap();
     let (spool, _) = open(dir.path()).await;
