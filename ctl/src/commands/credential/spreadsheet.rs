@@ -45,11 +45,17 @@ pub(super) async fn create(path: &Path, args: &CreateArgs, console: &Console) ->
     }
     let file = args.out.as_deref().map(NewFile::create).transpose()?;
     let mut client = console.client().await?;
+    let listed = client.read(rpc::ListCredentials, &ListRequest::default()).await?;
+    let known: BTreeSet<_> = listed.credentials.into_iter().map(|one| one.user).collect();
+    let exists = |one: &PutCredentialRequest| known.contains(&Credential::canonical_user(user(one)));
     if args.skip_existing {
-        let listed = client.read(rpc::ListCredentials, &ListRequest::default()).await?;
-        let known: BTreeSet<_> = listed.credentials.into_iter().map(|one| one.user).collect();
-        credentials.retain(|one| !known.contains(&Credential::canonical_user(user(one))));
+        credentials.retain(|one| !exists(one));
         sheet.note(&format!("logins that exist, and stay as they are: {}", rows.len() - credentials.len()));
+    } else if let Some((row, one)) = rows.iter().zip(&credentials).find(|(_, one)| exists(one)) {
+        // The cluster would refuse it only after it has hashed all passwords, and does not know the line.
+        let what = format!("{}, line {}: credential \"{}\" exists", sheet.name, row.line, user(one));
+        let fix = "to create only the new logins, add --skip-existing";
+        return Err(Failure::new(Exit::Conflict, "PH-CRED-002", what, "no login was created", fix));
     }
     let users: Vec<String> = credentials.iter().map(|one| user(one).to_owned()).collect();
     let request = CreateCredentialsRequest { credentials, options: Some(args.write.options(false)) };

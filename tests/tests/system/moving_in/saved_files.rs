@@ -38,7 +38,7 @@ fn passwords_go_to_a_new_file(cluster: &TestCluster) {
     ctl.says("credential show mfp -o json", 0, &["\"b@corp.example", "2099-12-31"]);
     let more = create(&format!("{rows}fax,a@corp.example,,,\"1,23457E+11\"\n"));
     ctl.says(&more, 8, &["another file"]);
-    ctl.says(&format!("{more}2"), 6, &["exists"]);
+    ctl.says(&format!("{more}2"), 6, &["line 3: credential \"mfp\" exists", "--skip-existing"]);
     ctl.says(&format!("{more}2 --skip-existing"), 0, &["1 credential created", "line 4 looks like a number"]);
     ctl.says(&format!("{more}3 --skip-existing"), 0, &["unchanged"]);
     assert_eq!(std::fs::read_to_string(&out).unwrap(), written);
