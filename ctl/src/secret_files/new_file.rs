@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use crate::error::{Exit, Failure, code};
 use crate::output;
 
-/// Made before the change, for its owner alone, and never in place of another file. It is removed if it stays empty.
+/// Made before the change, for its owner alone, and never in place of a file with content. It is removed if it stays
+/// empty.
 pub(crate) struct NewFile {
     file: File,
     path: PathBuf,
@@ -18,8 +19,12 @@ impl NewFile {
         if path == Path::new("-") {
             return Err(unwritable(path, &io::Error::other("--out needs the name of a file")));
         }
-        let file = output::file::create_secret(path);
-        Ok(Self { file: file.map_err(|error| unwritable(path, &error))?, path: path.to_owned() })
+        // If this fails, so does the creation, with the cause.
+        _ = remove_abandoned(path);
+        let file = output::file::create_secret(path).map_err(|error| unwritable(path, &error))?;
+        // Where files cannot be locked, none counts as abandoned.
+        _ = file.try_lock();
+        Ok(Self { file, path: path.to_owned() })
     }
 
     pub(crate) fn write(mut self, text: &str) -> io::Result<()> {
@@ -33,6 +38,16 @@ impl Drop for NewFile {
             _ = fs::remove_file(&self.path);
         }
     }
+}
+
+/// Removes the empty file that an interrupted command has left. A command that still runs has locked its file.
+fn remove_abandoned(path: &Path) -> io::Result<()> {
+    if !path.symlink_metadata()?.is_file() {
+        return Ok(());
+    }
+    let file = File::options().write(true).open(path)?;
+    file.try_lock()?;
+    if file.metadata()?.len() == 0 { fs::remove_file(path) } else { Ok(()) }
 }
 
 pub(crate) fn unwritable(path: &Path, error: &io::Error) -> Failure {

@@ -39,6 +39,11 @@ fn passwords_go_to_a_new_file(cluster: &TestCluster) {
     let more = create(&format!("{rows}fax,a@corp.example,,,\"1,23457E+11\"\n"));
     ctl.says(&more, 8, &["another file"]);
     ctl.says(&format!("{more}2"), 6, &["line 3: credential \"mfp\" exists", "--skip-existing"]);
+    // The empty file of a command that still runs, and is then interrupted.
+    let left = std::fs::File::create(format!("{}2", out.display())).unwrap();
+    left.lock().unwrap();
+    ctl.says(&format!("{more}2 --skip-existing"), 8, &["another file"]);
+    drop(left);
     ctl.says(&format!("{more}2 --skip-existing"), 0, &["1 credential created", "line 4 looks like a number"]);
     ctl.says(&format!("{more}3 --skip-existing"), 0, &["unchanged"]);
     assert_eq!(std::fs::read_to_string(&out).unwrap(), written);
