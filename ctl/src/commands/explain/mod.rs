@@ -210,7 +210,7 @@ fn explain_code(wanted: &str, console: &Console) -> Result<Exit, Failure> {
             Exit::NotFound,
             code::UNKNOWN_CODE,
             format!("\"{wanted}\" is unknown"),
-            "there are explanations for error codes (PH-ALLOW-007), SMTP replies ('550 5.7.54') and settings (connector.banner)",
+            "there are explanations for error codes (PH-ALLOW-007), SMTP replies ('550 5.7.54') and settings of connectors (connector.banner)",
             "for an address: posthousectl explain ip ADDRESS",
         )
         .with_suggestion(nearest(&wanted.to_ascii_uppercase(), codes)));
