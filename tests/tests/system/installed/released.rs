@@ -74,7 +74,8 @@ fn waiting_messages_survive_the_upgrade_and_the_way_back() {
     site.shut_down(&holder);
     until(SOON, "the address answers again", || matches!(site.scan("moved"), Outcome::Promised(_)).then_some(()));
     site.boot(&holder);
-    site.machine(&holder).until("systemctl is-active keepalived posthouse-peers; posthousectl status --strict");
+    site.machine(&holder)
+        .until("systemctl is-active keepalived; systemctl is-active posthouse-peers; posthousectl status --strict");
     site.relays("booted");
 }
 
