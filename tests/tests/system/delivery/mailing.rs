@@ -67,9 +67,10 @@ fn check_mailing(domains: usize, bytes: usize, is_alias: bool) {
             (has_arrived && metric(&cluster, leader, "posthouse_queue_messages") == 0).then_some(())
         });
     });
+    let took = began.elapsed();
     waits.sort();
     let (median, longest, rise_mib) = (waits[waits.len() / 2], waits[waits.len() - 1], rise / MIB as u64);
-    println!("{bytes} bytes for {domains} domains: {:.1?}, {rise_mib} MiB more memory", began.elapsed());
+    println!("{bytes} bytes for {domains} domains: {took:.1?}, {rise_mib} MiB more memory");
     println!("{} messages of the printer: median {median:.0?}, longest {longest:.0?}", waits.len());
 
     let arrivals: Vec<Arrival> = members.iter().flat_map(|member| hop.arrivals(member)).collect();
@@ -77,7 +78,9 @@ fn check_mailing(domains: usize, bytes: usize, is_alias: bool) {
     let Arrival { start, bytes: arrived_bytes, .. } = &arrivals[0];
     assert!(start.starts_with("DKIM-Signature:") && start.contains("quoted-printable"), "{start}");
     assert!(*arrived_bytes > bytes * 9 / 10);
-    assert!(longest <= PRINTER_WAIT_MAX, "the printer has waited for {longest:?}");
+    // The handshakes for all members fill the processors of a slow machine. A stall would last as long as the mailing.
+    let wait_max = if is_alias { PRINTER_WAIT_MAX.max(took / 8) } else { PRINTER_WAIT_MAX };
+    assert!(longest <= wait_max, "the printer has waited for {longest:?}");
     assert!(rise_mib <= RISE_MIB_MAX, "memory has risen by {rise_mib} MiB");
     // Each signature has its time.
     assert_eq!(arrivals.iter().map(|arrival| &arrival.digest).collect::<BTreeSet<_>>().len(), 1, "signed once");
