@@ -131,6 +131,13 @@ pub(super) fn held_by_quota(message: &mut Message) {
     message.order = Some(Ordered { order: Order::Hold, at_ms: true_ms(), had_two_places: true, is_binding: true });
 }
 
+/// A message that has failed is sent again as a new message, by the routes.
+pub(super) fn end_redirect(message: &mut Message) {
+    if let Some(ordered) = message.order.as_mut().filter(|one| one.order == Order::Redirect) {
+        ordered.order = Order::Release;
+    }
+}
+
 pub(crate) fn all_are_released() {
     ARE_RELEASED.set(true);
 }

@@ -87,6 +87,7 @@ fn update(host: usize, id: u64, is_written: bool) {
         }
         if record.is_failed {
             message.failed_on.entry(id).or_insert(host);
+            super::orders::end_redirect(message);
         }
         if record.is_report {
             message.in_reports.extend(record.place_for.iter().cloned());
