@@ -30,6 +30,14 @@ pub(crate) async fn list_nodes(context: &Context) -> v1::ListNodesReply {
     v1::ListNodesReply { nodes, unreachable }
 }
 
+/// The index against which lag is measured: the end of the leader's log. A node that is still named as the leader may have
+/// been restored, and then lacks entries that other members have applied.
+fn newest_log(answers: &[Option<v1::MemberStatusReply>], leader: Option<u64>, own_log: u64) -> u64 {
+    let of_leader = answers.iter().flatten().find(|answer| Some(answer.id) == leader);
+    let leader_log = of_leader.map_or(own_log, |answer| answer.last_log);
+    answers.iter().flatten().map(|answer| answer.applied).fold(leader_log, u64::max)
+}
+
 /// The status, the answers of the members that it is made of, and the warnings about them and the configuration.
 pub(crate) async fn survey(
     context: &Context,
@@ -41,12 +49,7 @@ pub(crate) async fn survey(
         futures_util::future::join_all(members.iter().map(|member| crate::peers::strangers::ask(context, member)))
             .await;
     let (answers, strangers): (Vec<_>, Vec<_>) = asked.into_iter().unzip();
-    // Lag is measured against the leader's own log.
-    let leader_log = answers
-        .iter()
-        .flatten()
-        .find(|answer| Some(answer.id) == raft.leader)
-        .map_or(raft.last_log, |answer| answer.last_log);
+    let newest_log = newest_log(&answers, raft.leader, raft.last_log);
     let stopped = context.stopped_members(&view.state, &answers);
     let mut warnings = Vec::new();
     let mut out = Vec::new();
@@ -88,7 +91,7 @@ pub(crate) async fn survey(
             other_cluster_id: if let Some(Stranger::OtherCluster(id)) = stranger { id } else { String::new() },
             raft_has_stopped: answer.as_ref().is_some_and(|answer| !can_vote(answer)),
             applied: answered.applied,
-            lag: if answer.is_some() { leader_log.saturating_sub(answered.applied) } else { 0 },
+            lag: if answer.is_some() { newest_log.saturating_sub(answered.applied) } else { 0 },
             digest: answered.digest,
             version: if answer.is_some() { answered.version } else { member.version.clone() },
             address: member.rpc_address.clone(),
@@ -189,4 +192,17 @@ pub(crate) async fn survey(
         ..v1::ClusterStatusReply::default()
     };
     (status, answers, warnings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restored_leader_lags_behind_what_others_have_applied() {
+        let answer =
+            |id, last_log, applied| Some(v1::MemberStatusReply { id, last_log, applied, ..Default::default() });
+        assert_eq!(newest_log(&[answer(1, 40, 40), answer(2, 52, 50), None], Some(1), 52), 50);
+        assert_eq!(newest_log(&[answer(1, 51, 50), answer(2, 52, 50), None], Some(1), 52), 51);
+    }
 }
