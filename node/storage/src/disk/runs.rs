@@ -144,6 +144,18 @@ impl Runs {
         Some(Mark { history: self.file.history, run: run.number, run_id: run.id, position })
     }
 
+    /// The id of this run.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.file.runs.last().map_or(0, |run| run.id)
+    }
+
+    /// Whether this run directly follows the run with that id.
+    #[must_use]
+    pub fn follows(&self, run_id: u64) -> bool {
+        self.file.runs.iter().nth_back(1).is_some_and(|run| run.id == run_id)
+    }
+
     /// Whether this database once had `mark`, and has gone back since.
     #[must_use]
     pub fn lacks(&self, mark: &Mark) -> bool {

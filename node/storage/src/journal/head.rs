@@ -32,6 +32,9 @@ pub struct Head {
     /// The disk has gone back in time. The process before this one began with the old data, and noticed that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_gone_back: bool,
+    /// The run of the spool in which it was written. Versions before 0.6.0 do not note that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub run_id: Option<u64>,
     /// The journal before it on the same disk, with the position that the disk had.
     pub previous: Option<(JournalId, u64)>,
     /// Times before `began_ms` from which the node lacks nothing.

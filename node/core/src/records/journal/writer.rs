@@ -133,12 +133,16 @@ impl Writer {
         let store = Arc::new(JournalStore::open(&dir, &deps.cluster_id)?);
         look_at_disk(journal);
         let previous = store.last_own()?.filter(|head| head.node == deps.node_name);
+        let runs = deps.spool.runs();
+        // A process that could not open this database has left no journal. Only the spool knows that it ran.
+        let follows_directly = |previous: &Head| previous.run_id.is_none_or(|run_id| runs.follows(run_id));
         let mut head = Head {
             id: rand::random(),
             node: deps.node_name.clone(),
             node_id: deps.node_id,
             began_ms,
             complete_to_ms: began_ms,
+            run_id: Some(runs.id()),
             previous: previous.as_ref().map(|head| (head.id, head.position)),
             // Only the first journal of such a process begins so.
             has_gone_back: start == MemberStart::Replacing && deps.calls.marks().follows_return(),
@@ -150,8 +154,14 @@ impl Writer {
                 (Some(imported), ..) => (GapCause::OlderVersion, imported),
                 // Under another id the machine has left the cluster, and another machine may have had its name meanwhile.
                 (None, Some(previous), _) if previous.is_ended && previous.node_id == deps.node_id => {
-                    head.is_refilled = previous.is_refilled;
-                    (GapCause::DiskReplaced, all_from(previous.complete_to_ms))
+                    if follows_directly(&previous) {
+                        head.is_refilled = previous.is_refilled;
+                        (GapCause::DiskReplaced, all_from(previous.complete_to_ms))
+                    } else if start == MemberStart::Replacing {
+                        (GapCause::DiskReplaced, BTreeMap::new())
+                    } else {
+                        (GapCause::Unwritten, BTreeMap::new())
+                    }
                 }
                 (None, Some(previous), _) if previous.node_id == deps.node_id => (GapCause::Crash, BTreeMap::new()),
                 (None, None, MemberStart::New) => (GapCause::DiskReplaced, all_from(0)),

@@ -340,6 +340,11 @@ pub(crate) const INSIDE: &[Story] = &[
         ..ANY
     },
     Story {
+        name: "a node runs without its journals after a clean stop",
+        steps: &[(0, Stop, Hero, 3), (1, JournalsFail, Hero, 16), (6, Burst, Hero, 0), (11, Crash, Hero, 8)],
+        ..ANY
+    },
+    Story {
         name: "a node loses its journals while it is cut off",
         steps: &[
             (0, Burst, Hero, 0),
