@@ -127,6 +127,13 @@ impl Replica {
         *known = Deleted { number: known.number.max(deleted.number), count: known.count + 1, ..deleted.max(*known) };
     }
 
+    /// Whether the journal has entries, here or on a disk of which this disk has heard.
+    #[must_use]
+    pub fn shows_entries(&self) -> bool {
+        let is_only_noted = self.head.revision == 0;
+        self.highest > 0 || is_only_noted
+    }
+
     /// Whether `source` has entries of a kind that were deleted here.
     #[must_use]
     pub fn can_refetch(&self, kind: Kind, source: &Self) -> bool {

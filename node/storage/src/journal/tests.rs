@@ -159,6 +159,16 @@ fn a_journal_that_was_only_offered_is_a_gap() {
 }
 
 #[test]
+fn the_note_of_a_journal_is_passed_on() {
+    let (store, _dir) = open();
+    store.append(&mut head(2, "n1"), &[]).unwrap();
+    store.note_journals(&[Head { position: 7, revision: 9, ..head(1, "n1") }]).unwrap();
+    let replicas = store.replicas();
+    assert!(replicas[&1].shows_entries(), "it is only noted");
+    assert!(!replicas[&2].shows_entries(), "it has no entries");
+}
+
+#[test]
 fn a_restore_leaves_a_gap_of_all_nodes() {
     let restored = Head { began_ms: 30, complete_to_ms: 90, cause_before: GapCause::DiskReplaced, ..head(1, "n1") };
     let members = [("n1".to_owned(), Tail::Current(1)), ("n2".to_owned(), Tail::Current(2))].into();

@@ -267,7 +267,7 @@ impl Puller {
         let links = self.journal.links.borrow();
         let offers = links.get(&self.name).into_iter().flat_map(|link| link.offers.values());
         let unknown = offers.filter(|offer| store.replica(offer.head.id).is_none());
-        let with_entries = unknown.filter(|offer| offer.highest > 0 && !offer.is_spent(now_ms()));
+        let with_entries = unknown.filter(|offer| offer.shows_entries() && !offer.is_spent(now_ms()));
         with_entries.map(|offer| offer.head.clone()).collect()
     }
 
