@@ -47,7 +47,7 @@ pub(in crate::state) fn warn_of_lost_rights(
         } else {
             String::new()
         };
-        Some(format!("{leaves}, and these rights: {}{keep}{limited}", lost.join(", ")))
+        Some(format!("{leaves}, with the loss of these rights: {}{keep}{limited}", lost.join(", ")))
     };
     left.into_values().filter_map(warning).map(Warning::remark).collect()
 }
@@ -105,7 +105,7 @@ mod tests {
         assert_eq!(
             warnings(connector("old", "10.20.31.43", &[])),
             [
-                "10.20.31.43 leaves connector \"printers\", and these rights: to send without a login; if that is not meant, begin with a copy of that connector (--like printers)"
+                "10.20.31.43 leaves connector \"printers\", with the loss of these rights: to send without a login; if that is not meant, begin with a copy of that connector (--like printers)"
             ]
         );
         assert_eq!(

@@ -137,7 +137,8 @@ fn a_client_without_tls_keeps_its_rights(cluster: &TestCluster) {
 }
 
 fn a_narrower_connector_names_lost_rights(cluster: &TestCluster) {
-    let lost = "127.0.31.45 leaves connector \"printers\", and these rights: to send without a login, to relay without";
+    let lost = "127.0.31.45 leaves connector \"printers\", with the loss of these rights: to send without a login, \
+        to relay without";
     cluster.ctl.says("connector create old --from 127.0.31.45 --tls off --dry-run", 0, &[lost, "--like printers"]);
 }
 
