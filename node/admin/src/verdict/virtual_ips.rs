@@ -40,11 +40,7 @@ fn conflict(found: &v1::VirtualAddress, checks: &[Check<'_>]) -> Option<Warning>
     let is_moving = |front: &&str| checks.iter().any(|check| check.front == *front && !check.result.has_settled_here);
     let holders: Vec<&str> = found.fronts.iter().map(String::as_str).filter(|front| !is_moving(front)).collect();
     if holders.len() > 1 {
-        let cause = "VRRP does not pass between them, or their files of keepalived differ; sessions break";
-        let risk =
-            mail_risk(WarningKind::AddressHeldTwice, format!("{} have {address} at once", listed(&holders)), cause);
-        let risk = risk.remedy("for the rules of the firewall, on each", command!("sudo posthouse setup --dry-run"));
-        return Some(risk.remedy("to give them the same list", command!("posthousectl vip add", address)));
+        return Some(held_twice(address, &holders, checks));
     }
 
     let macs: Vec<&str> = found.other_macs.iter().map(String::as_str).collect();
@@ -55,6 +51,24 @@ fn conflict(found: &v1::VirtualAddress, checks: &[Check<'_>]) -> Option<Warning>
     let risk = mail_risk(WarningKind::AddressTaken, format!("another machine answers for {address}"), cause);
     let risk = risk.remedy("to leave the address to it", command!("posthousectl vip remove", address));
     Some(risk.step("or take the address from that machine"))
+}
+
+fn held_twice(address: &str, holders: &[&str], checks: &[Check<'_>]) -> Warning {
+    let summary = format!("{} have {address} at once", listed(holders));
+    let lacks_keepalived =
+        |front: &&str| checks.iter().any(|check| check.front == *front && check.report.has_keepalived == Some(false));
+    let without: Vec<&str> = holders.iter().copied().filter(lacks_keepalived).collect();
+    // If no holder is checked, their files of keepalived may just have no check.
+    if without.is_empty() || without.len() == holders.len() {
+        let cause = "VRRP does not pass between them, or their files of keepalived differ; sessions break";
+        let risk = mail_risk(WarningKind::AddressHeldTwice, summary, cause);
+        let risk = risk.remedy("for the rules of the firewall, on each", command!("sudo posthouse setup --dry-run"));
+        return risk.remedy("to give them the same list", command!("posthousectl vip add", address));
+    }
+    let without = listed(&without);
+    let cause = format!("keepalived hangs or was killed beside {without}, and has left the address; sessions break");
+    let risk = mail_risk(WarningKind::AddressHeldTwice, summary, cause);
+    risk.remedy(format!("on the machine of {without}"), command!("sudo systemctl restart keepalived"))
 }
 
 /// A firewall may let devices in and keep the cluster's own machines out. So a client that has got through outweighs the test.
@@ -105,14 +119,14 @@ mod tests {
     use super::*;
     use crate::cluster::fronts::reported;
 
-    /// A front for each letter. It holds the address (`H`; with clients `D`; beside a foreign machine `F`), has just taken it
-    /// (`T`), reaches it (`o`), or has not reached it for a minute (`c`) or for a moment (`m`).
-    fn kinds(letters: &str) -> Vec<WarningKind> {
+    /// A front for each letter. It holds the address (`H`; with clients `D`; beside a foreign machine `F`; without its
+    /// keepalived `K`), has just taken it (`T`), reaches it (`o`), or has not reached it for a minute (`c`) or for a moment (`m`).
+    fn risks_of(letters: &str) -> Vec<Warning> {
         let address = "10.20.0.25".to_owned();
         let front = |(number, letter): (usize, char)| {
             let check = v1::AddressCheck {
                 address: address.clone(),
-                has_settled_here: matches!(letter, 'H' | 'D' | 'F'),
+                has_settled_here: matches!(letter, 'H' | 'D' | 'F' | 'K'),
                 open_ports: Vec::from_iter((letter == 'o').then_some(25)),
                 closed_ports: Vec::from_iter(matches!(letter, 'c' | 'm').then_some(25)),
                 closed_secs: if letter == 'c' { 60 } else { 0 },
@@ -122,6 +136,7 @@ mod tests {
             let report = v1::FrontReport {
                 virtual_addresses: Vec::from_iter(letter.is_uppercase().then(|| address.clone())),
                 address_checks: vec![check],
+                has_keepalived: Some(letter != 'K'),
                 outside_client_secs_ago: Some(if letter == 'D' { 10 } else { 70 }),
                 machine: Some(v1::MachineAddresses { findings, ..Default::default() }),
                 ..Default::default()
@@ -131,7 +146,21 @@ mod tests {
         let fronts: Vec<_> = letters.chars().enumerate().map(front).collect();
         let virtual_addresses = vec![reported([10, 20, 0, 25].into(), &fronts)];
         let status = v1::ClusterStatusReply { fronts, virtual_addresses, ..Default::default() };
-        risks(&status).iter().map(|found| found.kind).collect()
+        risks(&status)
+    }
+
+    fn kinds(letters: &str) -> Vec<WarningKind> {
+        risks_of(letters).iter().map(|found| found.kind).collect()
+    }
+
+    #[test]
+    fn a_keepalived_that_has_left_the_address_is_named() {
+        let remedy = |letters| format!("{:?}", risks_of(letters)[0].remedies[0]);
+        let restart = remedy("HKo");
+        assert!(restart.contains("restart") && restart.contains("machine of f1"), "{restart}");
+        for letters in ["HHo", "KKo"] {
+            assert!(remedy(letters).contains("firewall"), "{letters}");
+        }
     }
 
     #[test]

@@ -253,7 +253,9 @@ impl<'a> Trial<'a> {
         } else if self.stage.flows.iter().all(|flow| flow.failed_since(began + FAILOVER).is_empty()) {
             let is_stuck = |flow: &Flow| flow.failed_since(began).iter().any(|message| message.refusal.is_none());
             if !self.stage.flows.iter().any(is_stuck) {
-                let wrong = alerts.iter().filter_map(alert_text).filter(|text| self.concerns(text));
+                let is_urgent = |text: &str| self.stage.fault.urgent_command().is_some_and(|one| text.contains(one));
+                let concerning = alerts.iter().filter_map(alert_text).filter(|text| self.concerns(text));
+                let wrong = concerning.filter(|text| !is_urgent(text));
                 mistakes.extend(wrong.map(|text| format!("rule 2: {text}")));
             }
         }

@@ -97,6 +97,12 @@ impl Fault {
         self.0 == Part::PreferredHost || self.2 == Reach::One
     }
 
+    /// The command that an alert may give although all mail arrives. A hung keepalived leaves the virtual IP on its
+    /// machine while another machine takes it, so sessions last only as long as the router keeps its ARP entry.
+    pub(super) fn urgent_command(self) -> Option<&'static str> {
+        (self == Self(Part::Keepalived, Failure::Hung, Reach::One)).then_some("sudo systemctl restart keepalived")
+    }
+
     /// The messages that may fail nonetheless. Each node takes the first two refusals of a block for bad messages.
     pub(super) fn may_fail(self) -> usize {
         match self {
