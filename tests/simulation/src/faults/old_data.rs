@@ -74,7 +74,7 @@ impl Strike {
         sleep(REBOOT_MS).await;
         start(host);
         sleep(self.lasts_ms).await;
-        if !model::until_allowed(PATIENCE_MS, || model::may_lose_spool(world, host)).await {
+        if !model::until_allowed(PATIENCE_MS, || model::may_lose_machine(world, host)).await {
             // The volume is lost then.
             return;
         }
