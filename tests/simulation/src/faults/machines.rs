@@ -17,6 +17,8 @@ use crate::world::sleep;
 const BURST_MESSAGES: usize = 12;
 /// The slowest disk of docs/sizing.md.
 const BUSY_SYNC_MS: u64 = 300;
+/// A full disk lasts this much longer for the spool (docs/internals/replication.md, "One disk").
+const SPACE_NOTICED_MS: u64 = 5_500;
 const PULL_WAIT_MS: u64 = 20_000;
 /// The free space of each disk when a flood begins, and what each record of a message of the flood takes of it.
 const FLOOD_FREE_BYTES: u64 = 1_100 << 20;
@@ -87,7 +89,10 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
         Kind::SyncsHang => strike.with_stores(Health::SyncsHang, Health::SyncsHang).await,
         Kind::RaftFails => strike.with_stores(Health::Well, Health::ReadOnly).await,
         Kind::BothStoresFail => strike.with_stores(Health::ReadOnly, Health::ReadOnly).await,
-        Kind::DiskIsFull => strike.with_drive(|drive, is_on| drive.free_bytes = is_on.then_some(0)).await,
+        Kind::DiskIsFull => {
+            strike.with_drive(|drive, is_on| drive.free_bytes = is_on.then_some(0)).await;
+            sleep(SPACE_NOTICED_MS).await;
+        }
         // More than the node needs for its own messages, and too little for copies.
         Kind::DiskIsLow => strike.with_drive(|drive, is_on| drive.free_bytes = is_on.then_some(700 << 20)).await,
         Kind::BusyDatastore => {
