@@ -9,6 +9,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::ServerState;
+use openraft::error::RaftError as CoreError;
+use openraft::raft::{VoteRequest, VoteResponse};
 use posthouse_runtime::tick::tick;
 use tokio::time::Instant;
 
@@ -75,6 +77,7 @@ impl RaftHandle {
 
         self.election_timer().is_candidate = true;
         let has_won = self.hold_pre_vote().await;
+        let turn = self.inner.voting.lock().await;
         // The timer starts again only when a vote for another member is synced. An election now would depose that member.
         let has_voted = raft.with_raft_state(|state| *state.vote_ref()).await? != former_vote;
         if !has_won || has_voted || !self.is_election_due() {
@@ -82,6 +85,7 @@ impl RaftHandle {
         }
 
         raft.trigger().elect().await?;
+        drop(turn);
         let vote = raft.with_raft_state(|state| *state.vote_ref()).await?;
         // A refusal with a higher term ends this wait. A member without Pre-Vote raises its term several times a
         // second, and would always be ahead of a candidate that waits longer.
@@ -89,6 +93,17 @@ impl RaftHandle {
         let is_decided = changes.wait_for(|metrics| metrics.vote > vote);
         let _ = tokio::time::timeout(self.inner.times.election_timeout_max, is_decided).await;
         Ok(())
+    }
+
+    /// Answers the request of a candidate. The vote cannot come between this member's decision for an election and
+    /// that election, which would then have a higher term.
+    pub(super) async fn vote(&self, request: VoteRequest<u64>) -> Result<VoteResponse<u64>, CoreError<u64>> {
+        let _turn = self.inner.voting.lock().await;
+        let answer = self.inner.raft.vote(request).await?;
+        if answer.vote_granted {
+            self.postpone_election();
+        }
+        Ok(answer)
     }
 
     /// Whether a quorum would vote for this member.
@@ -141,9 +156,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::collections::BTreeMap;
     use std::net::SocketAddr;
+    use std::pin::pin;
 
+    use futures_util::FutureExt;
     use futures_util::future::join;
-    use openraft::raft::VoteRequest;
     use openraft::testing::log_id;
     use posthouse_runtime::shutdown::Scope;
 
@@ -184,5 +200,17 @@ mod tests {
         elected.unwrap();
         assert!(voted.unwrap().vote_granted);
         assert_eq!(own_vote().await, Vote::new(11, 2));
+
+        // This vote arrives after the second look, when the election is decided and not yet called.
+        let mut election = pin!(handle.elect_if_due());
+        for _look in 0..2 {
+            assert!(election.as_mut().now_or_never().is_none());
+            own_vote().await;
+        }
+        let request = VoteRequest::new(Vote::new(12, 2), Some(log_id(12, 2, 9)));
+        let (voted, elected) = join(handle.vote(request), election).await;
+        voted.unwrap();
+        elected.unwrap();
+        assert_eq!(own_vote().await.leader_id().term, 12);
     }
 }

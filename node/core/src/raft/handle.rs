@@ -245,6 +245,8 @@ pub(crate) struct Inner {
     lag: Mutex<ApplyLag>,
     pub(super) times: RaftTimes,
     pub(super) election_timer: Mutex<ElectionTimer>,
+    /// The turn to vote, for another member or for this member.
+    pub(super) voting: tokio::sync::Mutex<()>,
     /// Whether this leader sends no heartbeats, so that the other voters may elect its successor.
     pub(super) is_silent: AtomicBool,
     /// Has [`WRITES_MAX`] permits.
@@ -361,6 +363,7 @@ impl RaftHandle {
                 lag: Mutex::new(ApplyLag::new(Instant::now(), options.times.election_timeout_max)),
                 times: options.times,
                 election_timer: Mutex::new(ElectionTimer::at_start()),
+                voting: tokio::sync::Mutex::default(),
                 is_silent: AtomicBool::new(false),
                 writes: Semaphore::new(WRITES_MAX),
                 store: weak,

@@ -248,10 +248,7 @@ impl Peer for PeerService {
             vote: codec::vote(message.vote.as_ref().ok_or_else(|| missing("vote"))?),
             last_log_id: message.last_log.as_ref().map(codec::log_id),
         };
-        let answer = self.handle.inner.raft.vote(rpc).await.map_err(core_stopped)?;
-        if answer.vote_granted {
-            self.handle.postpone_election();
-        }
+        let answer = self.handle.vote(rpc).await.map_err(core_stopped)?;
         Ok(Response::new(pb::VoteReply {
             vote: Some(codec::vote_ident(&answer.vote)),
             granted: answer.vote_granted,
